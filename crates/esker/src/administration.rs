@@ -21,6 +21,7 @@ use esker_events_memory::MemoryStore;
 use esker_nostr::{Filter, nip19};
 use esker_relay::internal::{
     Administration, Change, Effect, Listed, Operator, ROOM_RECORD, Readership, Relay, Subject, author, event,
+    events_and_files,
 };
 use esker_support::format::counted;
 use serde_json::json;
@@ -229,9 +230,11 @@ impl Settings {
 
         for number in numbers {
             let made = self.relay.change_at(*number).context(UNLISTED)?;
-            let files = match made.effect {
-                Some(_) => self.relay.count_files(&made.change).await?,
-                None => 0,
+            // A change that waits for free space has not recorded its files yet.
+            let files = if made.is_deferred {
+                self.relay.count_files(&made.change).await?
+            } else {
+                made.files
             };
             self.print(*number, files)?;
         }
@@ -256,8 +259,7 @@ impl Settings {
             .with_context(|| format!("change {last} is in force, but not all of its events are moved yet"))
     }
 
-    /// Counts the uploaded files that a change names directly. A file is banned like an event, by its hash. For any
-    /// other subject this returns 0, because the number of an author's files may have changed since the ban.
+    /// Counts the uploaded files that a change names directly. A file is banned like an event, by its hash.
     pub(crate) async fn files_named(&self, change: &Change) -> anyhow::Result<u64> {
         Ok(match change.subject {
             Subject::Event => self.relay.count_files(change).await?,
@@ -321,16 +323,6 @@ pub(crate) fn events(count: u64) -> String {
     counted(count, "event")
 }
 
-/// Counts of events and uploaded files, such as `2 events and 1 file`.
-pub(crate) fn contents(count: u64, files: u64) -> String {
-    let uploads = counted(files, "file");
-    match (count, files) {
-        (_, 0) => events(count),
-        (0, _) => uploads,
-        _ => format!("{} and {uploads}", events(count)),
-    }
-}
-
 /// Like [`shown`], but names an uploaded file as such. A file is banned like an event, by its hash.
 pub(crate) fn entry_of(change: &Change, files: u64) -> String {
     match change.subject {
@@ -380,10 +372,10 @@ pub(crate) fn sentence(made: &Listed, files: u64) -> String {
         (Some(effect), Some(count)) if made.is_deferred => write!(
             sentence,
             "; {} {effect}; the store is full, and `esker purge {}` frees their space",
-            contents(count, files),
+            events_and_files(count, files),
             made.number
         ),
-        (Some(effect), Some(count)) => write!(sentence, "; {} {effect}", contents(count, files)),
+        (Some(effect), Some(count)) => write!(sentence, "; {} {effect}", events_and_files(count, files)),
         (Some(effect), None) => write!(sentence, "; events are still being {effect}"),
         (None, _) => Ok(()),
     };

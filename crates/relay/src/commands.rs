@@ -73,6 +73,8 @@ pub struct Listed {
     pub effect: Option<Effect>,
     /// The number of events that it has hidden, restored or deleted. `None` until that work is done.
     pub events: Option<u64>,
+    /// The number of uploaded files that it has hidden, restored or deleted.
+    pub files: u64,
     /// True while the work on its events is postponed until the store has free space.
     pub is_deferred: bool,
     /// True if it can be undone.
@@ -223,6 +225,7 @@ impl Administration {
             at: made.at,
             effect: made.effect,
             events: made.events,
+            files: made.files,
             is_deferred: stored.deferred.contains_key(&made.number),
             is_undoable: stored.history.undoable(made.number).is_ok(),
         }

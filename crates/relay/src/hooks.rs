@@ -337,7 +337,6 @@ async fn may_see(hook: &Hook, node: &Arc<Node>, event: &Event) -> Result<bool, S
 /// Delivers one job, unless its event was hidden after the job was enqueued.
 async fn deliver(hook: &Hook, all: &[Arc<Hook>], handlers: &Handlers, job: &Attempt) -> Result<(), JobError> {
     let node = &handlers.node;
-    let now = node.clock.now();
     if let Ok(event) = Event::parse(job.payload.as_bytes()) {
         if node.settings().hides(&event).is_some() {
             return Err(JobError::fail(
@@ -353,7 +352,7 @@ async fn deliver(hook: &Hook, all: &[Arc<Hook>], handlers: &Handlers, job: &Atte
 
     match &hook.target {
         HookTarget::Program(command) => program::deliver(hook, all, command, handlers, job).await,
-        HookTarget::Web(Ok(endpoint)) => endpoint.deliver(hook, job, now).await,
+        HookTarget::Web(Ok(endpoint)) => endpoint.deliver(hook, node, job).await,
         HookTarget::Web(Err(_)) | HookTarget::Queue(_) => unreachable!("such a hook has no worker"),
     }
 }

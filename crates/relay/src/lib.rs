@@ -112,6 +112,7 @@ pub mod internal {
             AccessRule, CopyError, CopySource, LeftBehind, Merged, StoreCopy, is_same_store, rotate_sessions,
         },
         text::duration,
+        text::events_and_files,
         url::Url,
     };
 }

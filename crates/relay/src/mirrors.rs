@@ -324,7 +324,7 @@ fn service(node: &Arc<Node>, task: MirrorTask) -> (Service, MirrorHandle) {
     });
 
     (
-        service.health(move || {
+        service.restartable().health(move || {
             let status = status.borrow();
             if mirror.is_closed(&node.settings()) {
                 let reason = mirror.upload().closed_reason();

@@ -18,6 +18,7 @@ mod extensions;
 mod groups;
 pub(crate) mod journal;
 pub(crate) mod network;
+mod repeats;
 mod restore;
 mod tokens;
 mod transfer;
@@ -43,7 +44,9 @@ pub(crate) use self::{
     arrivals::{Arrival, Arrivals, REMEMBERED},
     changes::TOGETHER,
     draft::SettingsDraft,
-    extensions::{Copier, Extensions, Membership, Part, SettingsDiff, Vanished, Work, ends_membership},
+    extensions::{
+        Copier, Extensions, FileFacts, Membership, Part, SettingsDiff, Vanished, Work, ends_membership,
+    },
     groups::Lists,
     restore::Restore,
     transfer::Transfer,

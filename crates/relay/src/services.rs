@@ -11,6 +11,7 @@ pub(crate) mod leader;
 pub(crate) mod membership_expiry;
 pub(crate) mod moderation;
 pub(crate) mod network;
+pub(crate) mod restart;
 pub(crate) mod retention;
 pub(crate) mod status;
 pub(crate) mod summary;
@@ -52,6 +53,8 @@ type ServiceWork = dyn Fn(Arc<Node>) -> BoxFuture<'static, Result<(), ServiceErr
 pub struct Service {
     pub(crate) name: String,
     is_for_leader: bool,
+    /// True if operators can restart it.
+    is_restartable: bool,
     work: Box<ServiceWork>,
     /// Work that each node finishes before it serves clients.
     preparation: Option<Box<ServiceWork>>,
@@ -84,6 +87,7 @@ impl Service {
         Self {
             name: name.into(),
             is_for_leader: false,
+            is_restartable: false,
             work: Box::new(move |node| Box::pin(work(node))),
             preparation: None,
             detail: None,
@@ -118,6 +122,14 @@ impl Service {
     pub(crate) fn health(mut self, health: impl Fn() -> (Health, String) + Send + Sync + 'static) -> Self {
         self.detail = Some(Box::new(health));
         self
+    }
+
+    /// Lets operators restart the service.
+    pub(crate) fn restartable(self) -> Self {
+        Self {
+            is_restartable: true,
+            ..self
+        }
     }
 
     /// Sets work that each node finishes before it serves clients.
@@ -170,7 +182,11 @@ impl Service {
             *self.state.lock() = RunState::Running;
             let began = Instant::now();
             let work = AssertUnwindSafe(async { (self.work)(Arc::clone(&node)).await });
-            let error = match work.catch_unwind().await {
+            let ended = tokio::select! {
+                () = Box::pin(restart::requested(&node, &self.name)), if self.is_restartable => continue,
+                ended = work.catch_unwind() => ended,
+            };
+            let error = match ended {
                 Ok(Ok(())) => break,
                 Ok(Err(error)) => esker_coord_runtime::with_sources(&*error),
                 Err(_) => "it panicked".into(),
@@ -215,6 +231,12 @@ pub(crate) struct Services {
 }
 
 impl Services {
+    pub(crate) fn can_restart(&self, name: &str) -> bool {
+        self.list
+            .iter()
+            .any(|service| service.is_restartable && service.name == name)
+    }
+
     /// Runs the preparation of each service in order, and stops at the first error.
     pub(crate) async fn prepare(&self, node: &Arc<Node>) -> Result<(), ServiceError> {
         for service in &self.list {

@@ -31,6 +31,7 @@ mod rules;
 pub(crate) mod signers;
 mod standing;
 mod stored;
+mod words;
 mod writing;
 
 use std::sync::Arc;
@@ -50,6 +51,7 @@ pub(crate) use self::{
     retention::{DAY, Hold, RetentionDecision, is_lasting, is_withdrawal},
     rights::Action,
     stored::{Annex, Stored, Target},
+    words::shown_text,
     writing::{Write, tagged},
 };
 pub use self::{

@@ -1,7 +1,10 @@
 //! Texts for clients, kept short.
 
 pub use esker_support::format::duration;
-use esker_support::text::{cut, elide};
+use esker_support::{
+    format::counted,
+    text::{cut, elide},
+};
 
 /// The longest text that a client is sent, in characters: it may quote what the client wrote.
 const CHARACTERS_MAX: usize = 300;
@@ -15,6 +18,15 @@ pub(crate) fn shorten(text: &str) -> &str {
 pub(crate) fn excerpt(text: &str, most: usize) -> String {
     // Keeps `most` characters at the start, and none at the end.
     elide(text, most, most, 0)
+}
+
+/// Counts events and uploaded files, as in `2 events and 1 file`.
+pub fn events_and_files(events: u64, files: u64) -> String {
+    match (events, files) {
+        (_, 0) => counted(events, "event"),
+        (0, _) => counted(files, "file"),
+        _ => format!("{} and {}", counted(events, "event"), counted(files, "file")),
+    }
 }
 
 /// True if a text has a word or a phrase, without a letter or a digit directly before or after it. In scripts

@@ -634,6 +634,86 @@ async fn ci_18_an_interrupted_redrive_prints_its_exact_count() {
     assert!(printed["redriven"] == pending && pending <= 250, "{printed}");
 }
 
+#[tokio::test]
+async fn ci_33_doctor_warns_of_an_expired_claim_without_a_worker() {
+    let folder = tempdir().unwrap();
+    let store = esker_coord::open(folder.path().join("esker.db").to_str().unwrap())
+        .await
+        .unwrap();
+    for (name, visibility_timeout_s) in [("lost", 1), ("busy", 3600)] {
+        let options = esker_coord::QueueOptions {
+            visibility_timeout_s,
+            ..esker_coord::QueueOptions::default()
+        };
+        let queue = store.queue(name, options).unwrap();
+        queue.enqueue("x").await.unwrap();
+        queue.claim_one("killed").await.unwrap().unwrap();
+    }
+
+    let report = || run(&folder, Some("esker.db"), &["doctor"]).1;
+    let warning = "no known worker serves `lost`, and the claim on job 1 has expired";
+    poll_while!(
+        !report().contains(warning),
+        std::thread::sleep(Duration::from_millis(200))
+    );
+    assert!(!report().contains("`busy`"));
+    let page = dashboard::show(&store, "").await.unwrap().body.into_string();
+    assert_eq!(page.matches(">no worker<").count(), 1);
+}
+
+#[tokio::test]
+async fn ci_35_the_command_sends_a_number_with_all_its_digits() {
+    const NUMBER: &str = "123456789012345678901234";
+    let folder = tempdir().unwrap();
+    let store = esker_coord::open(folder.path().join("esker.db").to_str().unwrap())
+        .await
+        .unwrap();
+    let queue = store.inspected_queue("q").unwrap();
+    let id = queue.enqueue("x").await.unwrap();
+    for command in ["signal", "send"] {
+        assert_eq!(
+            run(
+                &folder,
+                Some("esker.db"),
+                &["queue", command, "q", "1", command, NUMBER]
+            )
+            .0,
+            0
+        );
+    }
+
+    let values: Vec<_> = queue
+        .steps(id)
+        .await
+        .unwrap()
+        .into_iter()
+        .filter_map(|step| step.value)
+        .collect();
+    assert_eq!(values, [NUMBER.into(), NUMBER.into()]);
+}
+
+#[tokio::test]
+async fn ci_31_a_redrive_of_all_jobs_names_only_the_cause_that_applies() {
+    let folder = tempdir().unwrap();
+    let store = esker_coord::open(folder.path().join("esker.db").to_str().unwrap())
+        .await
+        .unwrap();
+    let queue = store.inspected_queue("q").unwrap();
+    let job = NewJob::new("x").unique("key", esker_coord::Repeat::default());
+    queue.enqueue(job.clone()).await.unwrap();
+    queue
+        .work_ready(async |_| Err(JobError::fail("down")))
+        .await
+        .unwrap();
+    queue.enqueue(job).await.unwrap();
+
+    let (code, text) = run(&folder, Some("esker.db"), &["queue", "redrive", "q", "--all"]);
+    assert!(
+        code == 1 && text.contains("unique key") && !text.contains("refund"),
+        "{text}"
+    );
+}
+
 /// The fewest statements or reads that the overview and the metrics take. Background work can only add some.
 async fn cost_of_overview(store: &Store, counter: &str) -> u64 {
     let read_counter = || {

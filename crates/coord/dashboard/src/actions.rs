@@ -7,27 +7,48 @@ use axum::{
     body::Bytes,
     extract::State,
     http::{HeaderMap, StatusCode, Uri},
-    response::Redirect,
+    response::{IntoResponse as _, Redirect, Response},
 };
-use esker_coord_runtime::{Queue, Store};
+use esker_coord_runtime::{BulkAction, Queue, Store};
 
 use crate::{
-    bulk::{self, BulkState},
-    page::{Problem, Query, link},
+    bulk,
+    edits::Edits,
+    job_actions,
+    notice::{NOTICE, Notice},
+    page::{Problem, Query, View, link, queue_name},
     retry, settings, streams,
 };
 
-const NO_SCHEDULE: &str = "The schedule was removed.";
-const NOT_DEAD: &str = "The job is not dead, or another has its unique key.";
-const HAS_ENDED: &str = "The job has already ended.";
+/// The page on which an action ends.
+#[derive(Debug)]
+pub enum Outcome {
+    /// The page with this relative link, and what the action has done.
+    Told(String, Notice),
+    /// The relative link to a question, or to the progress of a long action.
+    Continued(String),
+    /// The form again, with what was typed and the reason for refusing it.
+    Refused(View),
+}
 
-/// Does the action of a form, and sends the browser back to its page.
+impl Outcome {
+    /// Returns the redirect to a page under `path`, or the refused form.
+    pub fn redirect(self, path: &str) -> Result<Response, View> {
+        match self {
+            Self::Told(next, notice) => Ok(notice.redirect(&format!("{path}{next}"))),
+            Self::Continued(next) => Ok(Redirect::to(&format!("{path}{next}")).into_response()),
+            Self::Refused(view) => Err(view),
+        }
+    }
+}
+
+/// Does the action of a form, and sends the browser to the page that says what has happened.
 pub(crate) async fn post(
     State(store): State<Store>,
     uri: Uri,
     headers: HeaderMap,
     body: Bytes,
-) -> Result<Redirect, Problem> {
+) -> Result<Response, Problem> {
     if is_from_another_site(&headers, &uri) {
         return Err(Problem(
             StatusCode::FORBIDDEN,
@@ -35,119 +56,95 @@ pub(crate) async fn post(
         ));
     }
 
-    Ok(Redirect::to(
-        &act(&store, &body, uri.query().unwrap_or_default()).await?,
-    ))
+    let outcome = act(&store, &body, uri.query().unwrap_or_default()).await?;
+    Ok(outcome.redirect("").unwrap_or_else(|form| form.into_page(None)))
 }
 
-/// Does the action of a form on the page with this query. Returns the relative link to the next page.
+/// Does the action of a form on the page with this query.
 ///
 /// A form has an `action`, and the `name` of a queue, stream or schedule. A form about a job also has its id.
-pub async fn act(store: &Store, form: &[u8], page: &str) -> Result<String, Problem> {
-    let form = Query::new(form);
+pub async fn act(store: &Store, body: &[u8], page: &str) -> Result<Outcome, Problem> {
+    let form = Query::new(body);
     let action = form.get("action").unwrap_or_default();
     let name = form.get("name").unwrap_or_default();
     let job = form.number("job")?;
-    let step = form.get("step").unwrap_or_default();
     let queue = || store.inspected_queue(name);
+    let next = next_page(&Query::new(page.as_bytes()), action, name, job);
 
     // This action first shows a question if the retry needs one, such as after a workflow has refunded a payment.
     if action == "retry_or_ask"
         && let Some(job) = job
         && let Some(question) = retry::question_link(&queue()?, job).await?
     {
-        return Ok(question);
+        return Ok(Outcome::Continued(question));
     }
 
-    // Without a job's id, "retry" and "delete" apply to all dead jobs of the queue.
-    match (action, job) {
-        ("pause", None) => queue()?.pause().await?,
-        ("resume", None) => queue()?.resume().await?,
-        ("configure", None) => drop(queue()?.configure(settings::read(&form)?).await?),
+    let notice = match (action, job) {
+        (_, Some(job)) => job_actions::act(&queue()?, job, action, &form).await?,
+        ("pause" | "resume", None) => pause_queue(&queue()?, action == "pause").await?,
+        ("pause_schedule" | "resume_schedule", None) => {
+            pause_schedule(store, name, action == "pause_schedule").await?
+        }
+        ("configure", None) => return settings::save(&queue()?, &Edits::submitted(body), next).await,
         ("skip", None) => return streams::skip(store, name, &form).await,
-        ("pause_schedule", None) => ensure_done(store.pause_schedule(name).await?, NO_SCHEDULE)?,
-        ("resume_schedule", None) => ensure_done(store.resume_schedule(name).await?, NO_SCHEDULE)?,
         ("retry" | "retry_or_ask", None) => {
-            let operation = queue()?.redrive_in_slices().await?;
-            match bulk::start(name, "retried", operation).await? {
-                BulkState::Running { progress_link } => return Ok(progress_link),
-                BulkState::Finished { changed } => {
-                    ensure_done(
-                        changed > 0,
-                        "No job is dead, others have their unique keys, or each must be confirmed on its own page.",
-                    )?;
-                }
-            }
+            return bulk::start(queue()?, BulkAction::Redrive, &form, next).await;
         }
-        ("delete", None) => {
-            let operation = queue()?.purge_in_slices().await?;
-            if let BulkState::Running { progress_link } = bulk::start(name, "deleted", operation).await? {
-                return Ok(progress_link);
-            }
-        }
-        ("retry_or_ask", Some(job)) => ensure_done(queue()?.redrive(job).await?, NOT_DEAD)?,
-        // These two follow a question, which has shown the warning.
-        ("retry", Some(job)) => ensure_done(queue()?.force_redrive(job, None).await?, NOT_DEAD)?,
-        ("retry_from", Some(job)) => ensure_done(queue()?.force_redrive(job, Some(step)).await?, NOT_DEAD)?,
-        ("cancel", Some(job)) => ensure_done(queue()?.cancel(job).await?, HAS_ENDED)?,
-        ("cancel_without_children", Some(job)) => {
-            ensure_done(queue()?.cancel_without_children(job).await?, HAS_ENDED)?;
-        }
-        ("run_now", Some(job)) => {
-            ensure_done(queue()?.run_now(job).await?, "The job is no longer scheduled.")?;
-        }
-        ("signal", Some(job)) => {
-            let value = form.get("value").unwrap_or_default();
-            ensure_done(
-                signal(&queue()?, job, step, value).await?,
-                "The signal comes too late: the job has ended, has this signal already, or no longer waits.",
-            )?;
-        }
+        ("delete", None) => return bulk::start(queue()?, BulkAction::Purge, &form, next).await,
         _ => return Err(Problem::bad(format!("There is no action {action:?}."))),
-    }
-
-    Ok(next_page(page, action, name, job))
+    };
+    Ok(Outcome::Told(next, notice))
 }
 
-/// Fails with this reason if an action has changed nothing, which usually means that its page was out of date.
-fn ensure_done(is_done: bool, reason: &str) -> Result<(), Problem> {
-    is_done
-        .then_some(())
-        .ok_or_else(|| Problem(StatusCode::CONFLICT, reason.to_owned()))
+async fn pause_queue(queue: &Queue, pauses: bool) -> Result<Notice, Problem> {
+    let what = format!("the queue {}", queue_name(queue.name()));
+    let was_paused = queue.settings().await?.paused;
+    match (was_paused, pauses) {
+        (false, true) => queue.pause().await?,
+        (true, false) => queue.resume().await?,
+        _ => {}
+    }
+    Ok(pause_notice(&what, was_paused, pauses))
+}
+
+async fn pause_schedule(store: &Store, name: &str, pauses: bool) -> Result<Notice, Problem> {
+    let was_paused = store
+        .get_schedule(name)
+        .await?
+        .is_some_and(|schedule| schedule.is_paused);
+    let exists = if pauses {
+        store.pause_schedule(name).await?
+    } else {
+        store.resume_schedule(name).await?
+    };
+    if !exists {
+        return Ok(Notice::unchanged(&format!("the schedule {name} was removed")));
+    }
+    Ok(pause_notice(&format!("the schedule {name}"), was_paused, pauses))
+}
+
+fn pause_notice(what: &str, was_paused: bool, is_paused: bool) -> Notice {
+    match (was_paused, is_paused) {
+        (false, true) => Notice::done(format!("Paused {what}.")),
+        (true, false) => Notice::done(format!("Resumed {what}.")),
+        (true, true) => Notice::unchanged(&format!("{what} was paused already")),
+        (false, false) => Notice::unchanged(&format!("{what} was resumed already")),
+    }
 }
 
 /// Returns the link to the page that follows an action. That is the form's own page, unless it was a question or
-/// the page of a job that is cancelled now.
-fn next_page(page: &str, action: &str, queue: &str, job: Option<i64>) -> String {
-    let query = Query::new(page.as_bytes());
-    let was_question = query.get("ask").is_some();
-    let is_job_gone = action.starts_with("cancel") && query.get("job").is_some();
+/// the page of a job that is gone now.
+fn next_page(page: &Query, action: &str, queue: &str, job: Option<i64>) -> String {
+    let was_question = page.get("ask").is_some();
+    let is_job_gone = (action.starts_with("cancel") || action == "delete") && page.get("job").is_some();
 
     match job {
         Some(job) if action == "retry_from" || action == "retry" && was_question => {
             link(queue, &[("job", &job)])
         }
         _ if was_question || is_job_gone => link(queue, &[]),
-        _ => format!("?{page}"),
+        _ => page.link_without(&[NOTICE, "progress"]),
     }
-}
-
-/// Sends a signal, which a dead job keeps for its redrive.
-async fn signal(queue: &Queue, job: i64, step: &str, value: &str) -> Result<bool, Problem> {
-    let value: serde_json::Value = serde_json::from_str(value)
-        .map_err(|_| Problem::bad("The value must be JSON. A text needs quotes, as in \"yes\"."))?;
-    if queue.signal(job, step, &value).await? {
-        return Ok(true);
-    }
-
-    // A dead job takes a value only through `send`. That would add a second one if the step has a value already.
-    let is_open = queue
-        .steps(job)
-        .await?
-        .iter()
-        .any(|found| found.name == step && found.value.is_none());
-    let is_dead = queue.get_job(job).await?.is_some_and(|job| job.died_at.is_some());
-    Ok(is_open && is_dead && queue.send(job, step, &value).await?)
 }
 
 /// Guards against cross-site request forgery. Browsers send `Sec-Fetch-Site`, but only over HTTPS or on loopback.

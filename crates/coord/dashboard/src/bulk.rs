@@ -4,20 +4,24 @@
 //! The request waits for the first few slices. If more follow, it redirects to a page that shows the progress.
 //! Only this process knows that progress.
 //!
-//! These buttons change all dead jobs of a queue. They do so in *slices*, each of which is one transaction.
+//! These buttons change the dead jobs that their page has counted. They do so in *slices*, each of which is one transaction.
 
 use std::{
     collections::VecDeque,
-    hash::{BuildHasher as _, RandomState},
     sync::{Mutex, PoisonError},
 };
 
 use axum::http::StatusCode;
-use esker_coord_runtime::BulkOperation;
+use esker_coord_runtime::{BulkAction, BulkOperation, Queue, redrive_obstacles, retain_jobs};
 use maud::{Markup, html};
 use tokio::{runtime::Handle, sync::watch};
 
-use crate::page::{Problem, link, number};
+use crate::{
+    actions::Outcome,
+    notice::{Notice, random_id},
+    page::{Problem, Query, link, number},
+    selection::Selection,
+};
 
 /// A request waits for an operation with at most this many slices.
 const AWAITED_SLICES: usize = 8;
@@ -29,31 +33,42 @@ const MAX_REMEMBERED: usize = 100;
 static LONG_OPERATIONS: Mutex<VecDeque<(String, watch::Receiver<BulkProgress>)>> =
     Mutex::new(VecDeque::new());
 
-/// The state of an operation when its request is answered.
-pub(crate) enum BulkState {
-    Finished { changed: u64 },
-    Running { progress_link: String },
-}
-
 #[derive(Clone, Default)]
 struct BulkProgress {
     /// The number of slices that are committed.
     slices: usize,
     changed: u64,
+    blocked: u64,
     /// The counts, as a sentence.
     summary: String,
     /// The result, once the operation has ended.
     result: Option<Result<(), String>>,
 }
 
-/// Starts an operation, and waits for it if it is short. `verb` names its change, as in "deleted".
+/// Starts a redrive or a purge of the jobs that a form names, or else of all dead jobs. Waits for it if it is short, and
+/// then leads to the page `next`.
 pub(crate) async fn start(
-    queue: &str,
-    verb: &'static str,
-    operation: BulkOperation,
-) -> Result<BulkState, Problem> {
+    queue: Queue,
+    action: BulkAction,
+    form: &Query,
+    next: String,
+) -> Result<Outcome, Problem> {
+    let (verb, mut operation) = match action {
+        BulkAction::Redrive => ("retried", queue.redrive_in_slices().await?),
+        _ => ("deleted", queue.purge_in_slices().await?),
+    };
+    let mut already_gone = 0;
+    if let Some(selection) = Selection::read(form)? {
+        if selection.has_died_again(&queue).await? {
+            let notice = Notice::unchanged("these jobs were retried already, and some have died again");
+            return Ok(Outcome::Told(next, notice));
+        }
+        retain_jobs(&mut operation, |id| selection.contains(id));
+        already_gone = selection.len() - operation.remaining().unwrap_or_default();
+    }
+
     let (sender, mut receiver) = watch::channel(BulkProgress::default());
-    let work = run(verb, operation, sender);
+    let work = run(queue.clone(), verb, operation, sender);
 
     // Without a tokio runtime nothing can be spawned, so the request does all the work.
     match Handle::try_current() {
@@ -71,25 +86,36 @@ pub(crate) async fn start(
     if let Some(Err(reason)) = progress.result {
         return Err(unavailable(reason));
     }
-    if progress.slices <= AWAITED_SLICES {
-        return Ok(BulkState::Finished {
-            changed: progress.changed,
-        });
+    if progress.slices > AWAITED_SLICES {
+        let id = remember(receiver);
+        return Ok(Outcome::Continued(link(queue.name(), &[("progress", &id)])));
     }
 
-    let id = remember(receiver);
-    Ok(BulkState::Running {
-        progress_link: link(queue, &[("progress", &id)]),
-    })
+    let notice = match (progress.changed, progress.blocked, already_gone) {
+        (0, 0, _) => Notice::unchanged("these jobs were retried or deleted already"),
+        (_, 0, 0) => Notice::done(progress.summary),
+        (_, _, 0) => Notice::partial(progress.summary),
+        (_, _, gone) => Notice::partial(format!(
+            "{} Retried or deleted already: {}.",
+            progress.summary,
+            number(gone)
+        )),
+    };
+    Ok(Outcome::Told(next, notice))
 }
 
 /// Commits all slices, and sends the progress after each, whether or not anybody still listens.
-async fn run(verb: &str, mut operation: BulkOperation, sender: watch::Sender<BulkProgress>) {
+async fn run(queue: Queue, verb: &str, mut operation: BulkOperation, sender: watch::Sender<BulkProgress>) {
     let mut progress = BulkProgress::default();
     while progress.result.is_none() {
         let committed = operation.next_slice().await;
         progress.changed = operation.changed();
-        progress.summary = summary(verb, &operation);
+        progress.blocked = operation.blocked();
+        let cause = match committed {
+            Ok(false) if progress.blocked > 0 => why_still_dead(&queue, progress.blocked).await,
+            _ => "",
+        };
+        progress.summary = summary(verb, &operation, cause);
 
         match committed {
             Ok(true) => progress.slices += 1,
@@ -103,24 +129,33 @@ async fn run(verb: &str, mut operation: BulkOperation, sender: watch::Sender<Bul
     }
 }
 
-fn summary(verb: &str, operation: &BulkOperation) -> String {
+/// The end of the sentence about the jobs that stay dead. It is empty if they cannot be read.
+async fn why_still_dead(queue: &Queue, blocked: u64) -> &'static str {
+    let obstacles = redrive_obstacles(queue, blocked).await.unwrap_or_default();
+    match (obstacles.has_taken_keys, obstacles.has_later_steps) {
+        (true, true) => " because their unique keys are taken, or steps ran after their failures",
+        (true, false) => " because other jobs have their unique keys",
+        (false, true) => " because steps ran after their failures; retry each on its own page",
+        (false, false) => "",
+    }
+}
+
+fn summary(verb: &str, operation: &BulkOperation, cause: &str) -> String {
     let mut parts = vec![format!("{} {verb}", number(operation.changed()))];
     if let Some(remaining @ 1..) = operation.remaining() {
         parts.push(format!("{} left", number(remaining)));
     }
-    if let blocked @ 1.. = operation.blocked() {
-        parts.push(format!(
-            "{} still dead because other jobs have their unique keys",
-            number(blocked)
-        ));
+    match operation.blocked() {
+        0 => {}
+        1 => parts.push(format!("1 stays dead{cause}")),
+        blocked => parts.push(format!("{} stay dead{cause}", number(blocked))),
     }
     parts.join(", ") + "."
 }
 
 /// Keeps the progress of a long operation, and returns the id for its link.
 fn remember(progress: watch::Receiver<BulkProgress>) -> String {
-    // Each `RandomState` has random keys, so its hash of a constant is a random number.
-    let id = format!("{:016x}", RandomState::new().hash_one(0));
+    let id = random_id();
     let mut operations = LONG_OPERATIONS.lock().unwrap_or_else(PoisonError::into_inner);
     operations.push_front((id.clone(), progress));
     operations.truncate(MAX_REMEMBERED);

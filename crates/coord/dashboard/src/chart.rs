@@ -11,7 +11,7 @@ use maud::{Markup, html};
 use crate::page::{duration, number};
 
 /// The minutes that a sparkline covers.
-pub(crate) const SPARKLINE_MINUTES: i64 = 60;
+pub(crate) const SPARKLINE_MINUTES: i64 = esker_coord_runtime::FAILING_WINDOW_MINUTES;
 /// The minutes that each bar of a sparkline covers.
 const SPARKLINE_BAR_MINUTES: i64 = 2;
 
@@ -76,7 +76,7 @@ fn round_up(most: u64) -> u64 {
 }
 
 /// Sums the activity of the minutes whose age is in the range `ago`.
-pub(crate) fn total(minutes: &[(i64, Activity)], ago: Range<i64>) -> Activity {
+fn total(minutes: &[(i64, Activity)], ago: Range<i64>) -> Activity {
     let mut sum = Activity::default();
     for (_, activity) in minutes.iter().filter(|(minute, _)| ago.contains(minute)) {
         sum.add(*activity);

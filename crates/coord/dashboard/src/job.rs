@@ -1,11 +1,10 @@
-//! The dashboard's page of a job, and the *questions*: pages that ask for confirmation before a job is changed for
-//! good.
+//! The dashboard's page of a job.
 //!
 //! A *step* is a named part of a job whose result is saved, so that later attempts skip it. A *replay warning* says
 //! that the code did not match the saved steps when the job resumed. A *dead* job has failed permanently, and a retry,
 //! which the API calls a *redrive*, makes it pending again. A job's `JobList` is its state: done, or in a `Phase`.
 //!
-//! `button` takes a label, and then the action that its form posts. `excerpt` shortens a text to a number of bytes,
+//! `button_once` takes a label, and then the action that its form posts. `excerpt` shortens a text to a number of bytes,
 //! such as `SHORT` or `LONG`.
 
 use axum::http::StatusCode;
@@ -17,22 +16,18 @@ use maud::{Markup, html};
 
 use crate::{
     django,
-    page::{LONG, Problem, Query, SHORT, View, button, excerpt, link, question, queue_name, table, time},
-    queue::count,
+    page::{LONG, Problem, SHORT, View, button_once, excerpt, link, queue_name, table, time},
     retry,
     timeline::timeline,
 };
 
 /// The page of a job, with its steps and history. If the job is gone, the page has only its history.
-pub(crate) async fn show(queue: &Queue, id: i64) -> Result<View, Problem> {
+pub(crate) async fn show(queue: &Queue, id: i64, follows_action: bool) -> Result<View, Problem> {
     let (engine, name) = engine_of(queue);
     let details = engine.job_details(name, id).await?;
     let changes = queue.history(id).await?;
     if details.is_none() && changes.is_empty() {
-        return Err(Problem(
-            StatusCode::NOT_FOUND,
-            format!("The queue has no job {id}. It may be done or cancelled."),
-        ));
+        return Ok(ended(Some(queue.name()), id, follows_action));
     }
 
     // `django::task_link` is empty unless the payload is the call of a Django task.
@@ -47,6 +42,29 @@ pub(crate) async fn show(queue: &Queue, id: i64) -> Result<View, Problem> {
         h2 { "History" } (history(&changes))
     };
     Ok(View::refreshing(format!("Job {id}"), &body))
+}
+
+/// The page of a job that the store does not have. After an action on the job, that is no error (CI-31).
+pub(crate) fn ended(queue: Option<&str>, id: i64, follows_action: bool) -> View {
+    let body = html! {
+        div.bar {
+            @match queue {
+                Some(queue) => a href=(link(queue, &[])) { "Queue " (queue_name(queue)) },
+                None => a href="?" { "To the overview" },
+            }
+        }
+        p.notice {
+            @if follows_action { "Job " (id) " has finished, unless somebody has cancelled or deleted it. " }
+            @else { "Job " (id) " is not stored. It has finished, was cancelled or deleted, or never existed. " }
+            "To keep finished jobs, set a retention on the queue's page."
+        }
+    };
+    let status = if follows_action {
+        StatusCode::OK
+    } else {
+        StatusCode::NOT_FOUND
+    };
+    View::refreshing(format!("Job {id}"), &body).with_status(status)
 }
 
 /// The notices, steps, payload and fields of a job that the store still has.
@@ -66,7 +84,7 @@ async fn stored_job(queue: &Queue, details: &JobDetails) -> Result<Markup, Probl
             p.notice.warning { strong { "Warning: " } (excerpt(warning.as_bytes(), LONG)) "." }
         }
         @if job.died_at.is_some() { (retry::notice(retry_warning.as_ref())) }
-        @if !reasons.is_empty() { (wait_notice(queue.name(), details, &reasons)) }
+        @if !reasons.is_empty() { (wait_notice(details, &reasons)) }
         @if let (Some(error), Some(_)) = (&job.last_error, job.died_at) { (fatal_error(error, &steps)) }
 
         @if let Some(progress) = &details.facts.progress {
@@ -79,7 +97,7 @@ async fn stored_job(queue: &Queue, details: &JobDetails) -> Result<Markup, Probl
 }
 
 /// The reasons why a job waits, with a button if an operator can end the wait (CI-05).
-fn wait_notice(queue: &str, details: &JobDetails, reasons: &[Reason]) -> Markup {
+fn wait_notice(details: &JobDetails, reasons: &[Reason]) -> Markup {
     let waits_for_a_time = reasons
         .iter()
         .any(|why| ["start", "retry", "sleep"].contains(&why.kind));
@@ -88,7 +106,7 @@ fn wait_notice(queue: &str, details: &JobDetails, reasons: &[Reason]) -> Markup 
             h2.unseen { "Why it waits" }
             @for why in reasons { div { (reason(why)) } }
             @if details.list() == JobList::In(Phase::Scheduled) && waits_for_a_time {
-                div.bar { (button("Run now", "run_now", queue, Some(details.job.id))) }
+                div.bar { (button_once("Run now", "run_now", &details.job, details.job.run_at)) }
             }
         }
     }
@@ -106,60 +124,6 @@ fn fatal_error(error: &str, steps: &[StepHistory]) -> Markup {
     }
 }
 
-/// The question before a job is cancelled or retried, or before all dead jobs are deleted or retried.
-///
-/// `job` is `None` for all dead jobs. In the query, `ask=retry` selects a retry, and `step` a retry from that step.
-pub(crate) async fn ask(queue: &Queue, job: Option<i64>, query: &Query) -> Result<View, Problem> {
-    let name = queue.name();
-    let from = query.get("step");
-    let is_retry = query.get("ask") == Some("retry");
-
-    let Some(id) = job else {
-        let (engine, stored_name) = engine_of(queue);
-        let dead = count(
-            engine
-                .scan_jobs(stored_name, JobList::In(Phase::Dead))
-                .await?
-                .count(),
-        );
-        let what = html! { p { "Dead jobs in " (queue_name(name)) ": " b { (dead) } } };
-        return Ok(question(
-            "Delete all dead jobs?",
-            &what,
-            &button("Delete them", "delete", name, None),
-            &link(name, &[]),
-        ));
-    };
-
-    let found = queue
-        .get_job(id)
-        .await?
-        .ok_or_else(|| Problem(StatusCode::NOT_FOUND, "The job has already ended.".to_owned()))?;
-    if is_retry || from.is_some() {
-        return retry::ask_about_job(queue, &found, from).await;
-    }
-
-    let payload = html! { pre { (excerpt(found.payload.as_bytes(), 10 * SHORT)) } };
-    let back = link(name, &[("job", &id)]);
-
-    // Offer to cancel the child jobs too if any is live, or is dead and so may have live descendants. A step that has
-    // started children has the counts of the ended ones by outcome, and the number of the live ones.
-    let has_children = queue
-        .steps(id)
-        .await?
-        .iter()
-        .any(|step| step.children.is_some_and(|(ended, live)| live + ended.dead > 0));
-    let buttons = html! {
-        @if has_children {
-            (button("Cancel it with its children", "cancel", name, Some(id)))
-            (button("Cancel only this job", "cancel_without_children", name, Some(id)))
-        } @else {
-            (button("Cancel the job", "cancel", name, Some(id)))
-        }
-    };
-    Ok(question(&format!("Cancel job {id}?"), &payload, &buttons, &back))
-}
-
 /// A reason why a job waits, with links to the jobs that it names, which may be in other queues.
 pub(crate) fn reason(reason: &Reason) -> Markup {
     html! {
@@ -170,14 +134,19 @@ pub(crate) fn reason(reason: &Reason) -> Markup {
     }
 }
 
-/// The button that retries a dead job, or the link that cancels a live one. The action `retry_or_ask` shows a question
+/// The controls that retry and delete a dead job, or the link that cancels a live one. The action `retry_or_ask` shows a question
 /// first if the retry has a warning.
 pub(crate) fn job_button(details: &JobDetails) -> Markup {
     let queue = details.job.queue.as_str();
     let id = details.job.id;
     match details.list() {
         JobList::Done => html! {},
-        JobList::In(Phase::Dead) => button("Retry", "retry_or_ask", queue, Some(id)),
+        JobList::In(Phase::Dead) => html! {
+            div.controls {
+                (button_once("Retry", "retry_or_ask", &details.job, details.job.died_at.unwrap_or_default()))
+                a href=(link(queue, &[("job", &id), ("ask", &"delete")])) { "Delete…" }
+            }
+        },
         JobList::In(_) => html! { a href=(link(queue, &[("job", &id), ("ask", &"cancel")])) { "Cancel…" } },
     }
 }

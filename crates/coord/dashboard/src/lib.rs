@@ -4,16 +4,21 @@ mod actions;
 mod bulk;
 mod chart;
 mod django;
+mod edits;
 mod job;
+mod job_actions;
 mod metrics;
+mod notice;
 mod old_snapshot;
 mod overview;
 mod page;
+mod questions;
 mod queue;
 mod queue_table;
 mod retry;
 mod schedules;
 mod search;
+mod selection;
 mod settings;
 mod sign_in;
 mod streams;
@@ -22,13 +27,14 @@ mod timeline;
 use axum::{
     Router,
     extract::State,
-    http::{Uri, header::CONTENT_TYPE},
+    http::{HeaderMap, Uri, header::CONTENT_TYPE},
     response::{IntoResponse as _, Response},
     routing::get,
 };
 use esker_coord_runtime::{Store, engine};
 
 pub use metrics::metrics;
+use notice::{NOTICE, Notice};
 use page::{Problem, Query, View};
 pub use sign_in::SignIn;
 
@@ -45,24 +51,36 @@ pub fn pages<S: Clone + Send + Sync + 'static>(store: Store) -> Router<S> {
 #[doc(hidden)]
 pub mod internal {
     pub use crate::{
-        actions::act,
+        actions::{Outcome, act},
         chart::{Bar, bar_chart},
+        edits::Edits,
         metrics::Metrics,
-        overview::show as overview,
-        page::{Problem, SCRIPT, STYLE, View},
+        notice::{NOTICE, Notice, status_bar},
+        overview::body as overview,
+        page::{Problem, SCRIPT, STYLE, View, cookies, refreshing},
     };
 
     /// Renders the page that a URL's query names.
     pub async fn show(store: &esker_coord_runtime::Store, query: &str) -> Result<View, Problem> {
         crate::show(store, query).await
     }
+
+    /// True if a URL's query names no other page than the overview.
+    pub fn is_overview(query: &str) -> bool {
+        let query = crate::Query::new(query.as_bytes());
+        let pages = ["search", "schedules", "streams", "stream", "queue", "job"];
+        pages.iter().all(|name| query.get(name).is_none())
+    }
 }
 
 /// Answers a GET request with a page, or with the refresh script for `?script`.
-async fn page(State(store): State<Store>, uri: Uri) -> Response {
+async fn page(State(store): State<Store>, uri: Uri, headers: HeaderMap) -> Response {
     match uri.query().unwrap_or_default() {
         "script" => ([(CONTENT_TYPE, "text/javascript; charset=utf-8")], page::SCRIPT).into_response(),
-        query => show(&store, query).await.into_response(),
+        query => match show(&store, query).await {
+            Ok(view) => view.into_page(Notice::of_request(&headers, query).as_ref()),
+            Err(problem) => problem.into_response(),
+        },
     }
 }
 
@@ -82,15 +100,22 @@ async fn show(store: &Store, query: &str) -> Result<View, Problem> {
         return streams::show(store, stream, &query).await;
     }
 
+    let follows_action = query.get(NOTICE).is_some();
     match (query.get("queue"), query.number("job")?) {
         // `ask` names an action that the operator must confirm first.
         (Some(queue), job) if query.get("ask").is_some() => {
-            job::ask(&store.inspected_queue(queue)?, job, &query).await
+            questions::ask(&store.inspected_queue(queue)?, job, &query).await
         }
-        (Some(queue), Some(job)) => job::show(&store.inspected_queue(queue)?, job).await,
+        (Some(queue), Some(job)) => job::show(&store.inspected_queue(queue)?, job, follows_action).await,
         (Some(queue), None) => queue::show(store, queue, &query).await,
-        (None, Some(job)) => search::show_job(store, job).await,
+        (None, Some(job)) => search::show_job(store, job, follows_action).await,
         // `false` skips counting all jobs. The overview makes its own, bounded counts.
-        (None, None) => overview::show(store, &engine(store).outline(false).await?).await,
+        (None, None) => {
+            let found = engine(store).outline(false).await?;
+            Ok(View::refreshing(
+                "Overview",
+                &overview::body(store, &found).await?,
+            ))
+        }
     }
 }

@@ -3,12 +3,13 @@
 //! A table heading that begins with `#` marks a column of numbers. A lock's *fence* is its fencing token, which
 //! increases with each new holder. A worker's *slots* are the number of jobs that it can run at once.
 
-use esker_coord_runtime::{BlockedKeys, Inspection, LiveWorker, Store, engine, live_workers};
+use esker_coord_runtime::{BlockedKeys, Inspection, LiveWorker, LockInspection, Store, engine, live_workers};
+use esker_db_api::RESERVED;
 use maud::{Markup, html};
 
 use crate::{
     old_snapshot,
-    page::{Problem, View, duration, link, number, queue_name, search_form, table, time},
+    page::{Problem, duration, link, number, queue_name, search_form, table, time},
     queue_table::queue_table,
     schedules, streams,
 };
@@ -19,23 +20,23 @@ const SHOWN_LOCKS: usize = 100;
 /// Renders the first page. It takes the queues' names and the locks from `found`, and reads the schedules, the
 /// streams and the numbers of jobs itself.
 ///
-/// The page begins with warnings: of a transaction that holds up PostgreSQL's vacuum (`old_snapshot`), and of failing
-/// consumers of streams.
-pub async fn show(store: &Store, found: &Inspection) -> Result<View, Problem> {
+/// The warnings follow the queues, whose rows therefore stay in place when a warning comes or goes.
+pub async fn body(store: &Store, found: &Inspection) -> Result<Markup, Problem> {
     let controls = engine(store).controls().await?;
     let live = live_workers(store).await?;
-    let body = html! {
-        (old_snapshot::notice(store).await)
-        (streams::failing_consumers(store).await?)
-        (blocked_keys(&engine(store).blocked_keys().await?))
+    Ok(html! {
         (search_form(""))
         h2 { "Queues" } (queue_table(store, found, &controls, &live).await?)
+        div.warnings {
+            (old_snapshot::notice(store).await)
+            (streams::failing_consumers(store).await?)
+            (blocked_keys(&engine(store).blocked_keys().await?))
+        }
         h2 { "Workers" } (workers(&live))
         h2 { "Schedules" } (schedules::schedule_table(store, found, "", "").await?)
         h2 { "Streams" } (streams::stream_table(store, "").await?)
         h2 { "Locks" } (locks(found))
-    };
-    Ok(View::refreshing("Overview", &body))
+    })
 }
 
 /// A notice for each queue in which dead jobs block serial keys (CJ-64).
@@ -70,10 +71,13 @@ fn workers(live: &[LiveWorker]) -> Markup {
     )
 }
 
+/// The locks of the app, and then those that Esker holds for itself.
 fn locks(found: &Inspection) -> Markup {
+    let mut locks: Vec<&LockInspection> = found.locks.iter().collect();
+    locks.sort_by_key(|lock| lock.name.starts_with(RESERVED));
     let rows = html! {
-        @for lock in found.locks.iter().take(SHOWN_LOCKS) {
-            tr { td { (lock.name) } td { (lock.owner) } td.number { (lock.fence) } td.number { (duration(lock.expires_in_s)) } }
+        @for lock in locks.iter().take(SHOWN_LOCKS) {
+            tr { td { @match lock.name.strip_prefix(RESERVED) { Some(name) => { (name) " " span.badge { "internal" } }, None => (lock.name) } } td { (lock.owner) } td.number { (lock.fence) } td.number { (duration(lock.expires_in_s)) } }
         }
     };
     html! {

@@ -3,12 +3,14 @@
 use std::fmt::Display;
 
 use axum::{
-    http::{StatusCode, header},
+    http::{HeaderMap, StatusCode, header},
     response::{Html, IntoResponse, Response},
 };
-use esker_coord_runtime::{Error, Outbox};
+use esker_coord_runtime::{Error, Job, Outbox};
 pub(crate) use esker_support::format::{duration, number};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
+
+use crate::notice::{Notice, status_bar};
 
 /// Allows only inline styles and the dashboard's own script, requests and forms. Other sites cannot frame a page.
 const CONTENT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'self'; connect-src 'self'; img-src data:; \
@@ -17,8 +19,12 @@ const CONTENT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; scr
 /// The style of all pages, which the relay's console shares.
 pub const STYLE: &str = include_str!("style.css");
 
-/// The script with which a page refreshes itself.
-pub const SCRIPT: &str = include_str!("refresh.js");
+/// The script with which a page refreshes itself and sends each form once. The relay's pages share it.
+pub const SCRIPT: &str = concat!(
+    include_str!("morph.js"),
+    include_str!("forms.js"),
+    include_str!("refresh.js")
+);
 
 /// The most bytes of a text in a table.
 pub(crate) const SHORT: usize = 120;
@@ -27,7 +33,14 @@ pub(crate) const SHORT: usize = 120;
 pub(crate) const LONG: usize = 64 << 10;
 
 /// The fields of a URL's query or of a form.
+#[derive(Debug)]
 pub(crate) struct Query(Vec<(String, String)>);
+
+impl FromIterator<(String, String)> for Query {
+    fn from_iter<I: IntoIterator<Item = (String, String)>>(fields: I) -> Self {
+        Self(fields.into_iter().collect())
+    }
+}
 
 impl Query {
     pub(crate) fn new(encoded: &[u8]) -> Self {
@@ -49,6 +62,23 @@ impl Query {
             })
             .transpose()
     }
+
+    /// The relative link with these fields, except for the named ones.
+    pub(crate) fn link_without(&self, names: &[&str]) -> String {
+        let kept = self.0.iter().filter(|(name, _)| !names.contains(&name.as_str()));
+        form_urlencoded::Serializer::for_suffix("?".to_owned(), 1)
+            .extend_pairs(kept)
+            .finish()
+    }
+}
+
+/// The values of a request's cookies with this name. There may be several, because a neighbouring domain can add one.
+pub fn cookies<'h>(headers: &'h HeaderMap, name: &'h str) -> impl Iterator<Item = &'h str> {
+    let lines = headers.get_all(header::COOKIE).into_iter();
+    lines
+        .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'))
+        .filter_map(|cookie| str::from_utf8(cookie).ok()?.trim().split_once('='))
+        .filter_map(move |(own, value)| (own == name).then_some(value))
 }
 
 /// A request that cannot be served: the HTTP status, and the message to show.
@@ -65,27 +95,20 @@ impl Problem {
 impl From<Error> for Problem {
     fn from(error: Error) -> Self {
         let is_down = matches!(error, Error::Database { .. } | Error::Conflict(_) | Error::Closed);
-        Self(
-            if is_down {
-                StatusCode::SERVICE_UNAVAILABLE
-            } else {
-                StatusCode::BAD_REQUEST
-            },
-            error.report(),
-        )
+        if is_down {
+            let reason = format!("The store reported an error: {}", error.report());
+            return Self(StatusCode::SERVICE_UNAVAILABLE, reason);
+        }
+        Self::bad(error.report())
     }
 }
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        (
-            self.0,
-            page(
-                self.0.canonical_reason().unwrap_or_default(),
-                &html! { p.notice.problem role="alert" { (self.1) } p { a href="?" { "To the overview" } } },
-            ),
-        )
-            .into_response()
+        let body =
+            html! { p.notice.problem role="alert" { (self.1) } p { a href="?" { "To the overview" } } };
+        let title = self.0.canonical_reason().unwrap_or_default();
+        View::new(title, body).with_status(self.0).into_page(None)
     }
 }
 
@@ -97,6 +120,8 @@ pub struct View {
     pub title: String,
     /// The content below the heading.
     pub body: Markup,
+    /// Its HTTP status.
+    pub status: StatusCode,
 }
 
 impl View {
@@ -104,26 +129,32 @@ impl View {
         Self {
             title: title.into(),
             body,
+            status: StatusCode::OK,
         }
     }
 
-    /// A page that keeps itself up to date. The script reloads the element `data-refresh`, and shows `data-stale` if
-    /// that fails.
+    pub(crate) fn with_status(self, status: StatusCode) -> Self {
+        Self { status, ..self }
+    }
+
+    /// A page that keeps itself up to date.
     pub(crate) fn refreshing(title: impl Into<String>, body: &Markup) -> Self {
-        Self::new(
-            title,
-            html! { div data-refresh { p.notice.problem role="status" data-stale hidden {} (body) } },
-        )
+        Self::new(title, refreshing("", body))
+    }
+
+    /// Puts the page into the frame.
+    pub(crate) fn into_page(self, notice: Option<&Notice>) -> Response {
+        let body = html! { (self.body) (status_bar(notice)) };
+        (self.status, page(&self.title, &body)).into_response()
     }
 }
 
-impl IntoResponse for View {
-    fn into_response(self) -> Response {
-        page(&self.title, &self.body)
-    }
+/// The part of a page that the script keeps up to date. It fetches the same part from `source`, or from the page's own
+/// URL if that is empty. The page needs a [`status_bar`].
+pub fn refreshing(source: &str, body: &Markup) -> Markup {
+    html! { div data-refresh=(source) { (body) } }
 }
 
-/// Puts a body into the frame of all pages.
 fn page(title: &str, body: &Markup) -> Response {
     let all = html! {
         (DOCTYPE)
@@ -168,6 +199,16 @@ pub(crate) fn button(label: &str, action: &str, name: &str, job: Option<i64>) ->
         job,
         &html! { button name="action" value=(action) { (label) } },
     )
+}
+
+/// A [`button`] for a job that is dead or scheduled. `seen` is the time of that death or start, so that a repeated form
+/// does not apply to a later one (CI-30).
+pub(crate) fn button_once(label: &str, action: &str, job: &Job, seen: i64) -> Markup {
+    let fields = html! {
+        input type="hidden" name="seen" value=(seen);
+        button name="action" value=(action) { (label) }
+    };
+    action_form(job.queue.as_str(), Some(job.id), &fields)
 }
 
 /// A form about a queue, a stream or a schedule, or about a job.

@@ -5,8 +5,9 @@
 
 use axum::http::StatusCode;
 use esker_coord_runtime::{
-    DeadPage, JobCount, JobDetails, JobList, JobScan, MAX_SCANNED, Phase, Queue, QueueSettings, Reason,
-    Store, engine, engine_of, job_reasons, live_workers, override_warnings, queue_reasons, worker_waits,
+    Activity, DeadPage, JobCount, JobDetails, JobList, JobScan, LiveWorker, MAX_SCANNED, Phase, Queue,
+    QueueSettings, Reason, StepHistory, Store, abandoned_job, engine, engine_of, is_failing, job_reasons,
+    live_workers, override_warnings, queue_reasons, recent_error, retried_step, worker_waits,
 };
 use maud::{Markup, html};
 
@@ -17,7 +18,9 @@ use crate::{
         Problem, Query, SHORT, View, button, duration, excerpt, link, number, queue_name, search_form, table,
         time,
     },
+    questions::bulk_button,
     queue_table::{NO_WORKER, lacks_worker},
+    selection::Selection,
     settings,
 };
 
@@ -84,6 +87,9 @@ pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<Vie
     // A job that a worker has refused, and that waits for one that can run it.
     let wait = worker_waits(store, vec![stored_name.clone()]).await?.remove(name);
 
+    let activity = engine.activity(stored_name).await?;
+    let stall = stall_notice(&queue, &scans, &activity, &workers).await?;
+
     let is_day = query.get("span") == Some("day");
     let charted = if is_day { "day" } else { "hour" };
     let page = |list: JobList, span: &str| link(name, &[("state", &list.as_str()), ("span", &span)]);
@@ -104,6 +110,7 @@ pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<Vie
 
         @if let Some(id) = query.get("progress") { (bulk::notice(id)) }
         @if lacks_worker(name, settings, ready.count(), &workers) { p.notice.problem { (NO_WORKER) } }
+        (stall)
         @if let Some(wait) = wait {
             p.notice.problem {
                 "Job " (wait.job) " has waited " (duration(wait.waited_s))
@@ -112,7 +119,7 @@ pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<Vie
         }
         @for warning in override_warnings(&queue).await? { p.notice.warning { "Warning: " (warning) "." } }
 
-        (chart::activity(&engine.activity(stored_name).await?, is_day))
+        (chart::activity(&activity, is_day))
         (settings::form(name, settings))
 
         nav.bar aria-label="States" {
@@ -122,7 +129,7 @@ pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<Vie
                 }
             }
             @if is_dead && !ids.is_empty() {
-                (button("Retry all", "retry_or_ask", name, None))
+                (retry_all(&queue, scan).await?)
                 a href=(link(name, &[("ask", &"delete")])) { "Delete all…" }
             }
         }
@@ -135,6 +142,48 @@ pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<Vie
         (search_form(""))
     };
     Ok(View::refreshing(queue_name(name), &body))
+}
+
+/// Says if the queue's worker has gone during a job, and if the queue is failing (CI-33).
+async fn stall_notice(
+    queue: &Queue,
+    scans: &[(JobList, JobScan)],
+    activity: &[(i64, Activity)],
+    workers: &[LiveWorker],
+) -> Result<Markup, Problem> {
+    let job_link = |id: i64| html! { a href=(link(queue.name(), &[("job", &id)])) { "job " (id) } };
+    let has_scheduled_jobs = scans
+        .iter()
+        .any(|(list, scan)| *list == JobList::In(Phase::Scheduled) && !scan.ids.is_empty());
+    Ok(html! {
+        @if let Some(id) = abandoned_job(queue, workers).await? {
+            p.notice.problem { "The claim on " (job_link(id)) " has expired, and no worker is left to take it over." }
+        }
+        @if is_failing(activity, has_scheduled_jobs) {
+            p.notice.problem {
+                "This queue is failing."
+                @if let Some((id, error)) = recent_error(queue).await? {
+                    " The error of " (job_link(id)) ": " (excerpt(error.as_bytes(), 10 * SHORT))
+                }
+            }
+        }
+    })
+}
+
+/// The button that retries the listed dead jobs. If the list is cut, a question counts them first.
+async fn retry_all(queue: &Queue, dead: &JobScan) -> Result<Markup, Problem> {
+    let (engine, name) = engine_of(queue);
+    let first = match dead.ids.first().filter(|_| !dead.is_cut) {
+        Some(id) => engine.job_details(name, *id).await?,
+        None => None,
+    };
+    Ok(match first {
+        Some(first) => {
+            let selection = Selection::new(dead.ids.clone(), first.facts.now);
+            bulk_button("Retry all", "retry_or_ask", queue.name(), &selection)
+        }
+        None => html! { a href=(link(queue.name(), &[("ask", &"retry")])) { "Retry all…" } },
+    })
 }
 
 /// Returns the list that `state` names, or else the first that has jobs.
@@ -198,6 +247,13 @@ pub(crate) async fn row(
     };
     let reasons = job_reasons(queue, &details, &steps, held_back).await?;
 
+    let steps = StepHistory::group(steps);
+    let retried = retried_step(&steps);
+    let error = match retried.and_then(StepHistory::current_failure) {
+        Some(failure) => Some(failure.summary()),
+        None => job.last_error.clone().filter(|_| facts.done_at.is_none()),
+    };
+
     // The time at which the job has entered its state.
     let since = facts
         .done_at
@@ -210,7 +266,7 @@ pub(crate) async fn row(
         });
 
     Ok(html! {
-        tr {
+        tr data-key=(id) {
             td {
                 a href=(link(queue.name(), &[("job", &id)])) { (id) }
                 @if names_queue { div.small { (queue_name(queue.name())) ", " (details.list().as_str()) } }
@@ -221,11 +277,16 @@ pub(crate) async fn row(
             td.wide {
                 @for why in reasons.iter().take(3) { div { (reason(why)) } }
                 @if let Some(worker) = &job.worker { div.small { "Worker " (worker) } }
-                @if let (Some(error), None) = (&job.last_error, facts.done_at) { div.alarm { (excerpt(error.as_bytes(), SHORT)) } }
+                @if let Some(error) = &error { div.alarm { (excerpt(error.as_bytes(), SHORT)) } }
             }
             td { (django::payload_summary(job.payload.as_bytes())) }
             td.time { (time(since)) }
-            td.number { (job.attempts) "/" (job.options.max_attempts) }
+            td.number {
+                @match retried {
+                    Some(step) => { (step.failures.len()) div.small { "of a step" } },
+                    None => { (job.attempts) "/" (job.options.max_attempts) },
+                }
+            }
             td.time { (job_button(&details)) }
         }
     })

@@ -1,23 +1,24 @@
 //! The overview's table of queues, with those that need attention first (CI-17).
 
+use std::cmp::Reverse;
+
 use esker_coord_runtime::{
-    Activity, Controls, Inspection, JobCount, JobList, LiveWorker, Name, Phase, QueueSettings, Store, engine,
-    is_unserved, worker_waits,
+    Activity, Controls, Inspection, JobCount, JobList, LiveWorker, Name, Phase, QueueSettings, Store,
+    abandoned_job, engine, is_failing, is_unserved, recent_error, worker_waits,
 };
 use maud::{Markup, html};
 
 use crate::{
-    chart::{SPARKLINE_MINUTES, sparkline, total},
-    page::{Problem, duration, link, queue_name, table},
+    chart::{SPARKLINE_MINUTES, sparkline},
+    page::{Problem, SHORT, duration, excerpt, link, queue_name, table},
     queue::{count, pause_button},
 };
 
 /// A queue is behind once a job has been ready for this long. `doctor` warns at the same age.
 const LONG_WAIT_S: i64 = 300;
 
-/// A queue is failing if this share of its runs has failed in the last [`FAILING_MINUTES`].
-const FAILING_PERCENT: i64 = 10;
-const FAILING_MINUTES: i64 = 10;
+/// The most queues whose claims the overview reads, and the most whose errors it reads. That keeps its cost fixed.
+const EXAMINED_QUEUES: usize = 5;
 
 /// The headings of the columns. A leading `#` marks a column of numbers.
 const HEADINGS: [&str; 9] = [
@@ -95,22 +96,29 @@ pub(crate) async fn queue_table(
     let waits = worker_waits(store, names.clone()).await?;
     let mut activity = engine(store).recent_activity(names, SPARKLINE_MINUTES).await?;
 
-    let mut rows = Vec::new();
     // `counts` is flat: for each queue in turn, one count for each list of jobs (ready, scheduled and so on).
-    for (queue, counts) in found.queues.iter().zip(counts.chunks(JobList::ALL.len())) {
-        let summary = QueueSummary {
+    let queues = found.queues.iter().zip(counts.chunks(JobList::ALL.len()));
+    let mut summaries: Vec<_> = queues
+        .map(|(queue, counts)| QueueSummary {
             name: &queue.name,
             settings: controls.of_queue(&queue.name),
             counts: JobList::ALL.into_iter().zip(counts.iter().copied()).collect(),
             has_refused_jobs: waits.contains_key(&queue.name),
+            has_abandoned_job: false,
+            error: None,
             activity: activity.remove(&queue.name).unwrap_or_default(),
-        };
-        let concerns = summary.concerns(workers);
-        rows.push((concerns.first().copied(), summary.row(&concerns)));
-    }
+        })
+        .collect();
+    examine(store, &mut summaries, workers).await?;
 
-    // Queues are sorted by their most urgent concern, and those without one come last. No count takes part in the
-    // order, so that the rows stay in place while the page refreshes.
+    let row = |summary: &QueueSummary<'_>| {
+        let concerns = summary.concerns(workers);
+        (concerns.first().copied(), summary.row(&concerns))
+    };
+    let mut rows: Vec<_> = summaries.iter().map(row).collect();
+
+    // Queues are sorted by their most urgent concern, and those without one come last. The script keeps the order while
+    // somebody works with the table.
     rows.sort_by_key(|(worst, _)| (worst.is_none(), *worst));
     let rows = html! { @for (_, row) in &rows { (row) } };
     let discards_done_jobs = |name| controls.of_queue(name).keep_done_s.is_none();
@@ -122,6 +130,42 @@ pub(crate) async fn queue_table(
     })
 }
 
+/// Looks for abandoned jobs in the queues that most likely have one, and for the errors of the failing queues.
+async fn examine(
+    store: &Store,
+    summaries: &mut [QueueSummary<'_>],
+    workers: &[LiveWorker],
+) -> Result<(), Problem> {
+    let mut busy: Vec<_> = summaries
+        .iter_mut()
+        .filter(|queue| queue.jobs(Phase::Running).jobs > 0)
+        .collect();
+    // Unserved queues come first, and then those that have been silent for longest.
+    busy.sort_by_cached_key(|queue| {
+        let silent_minutes = queue
+            .activity
+            .iter()
+            .map(|(age, _)| *age)
+            .min()
+            .unwrap_or(i64::MAX);
+        Reverse((is_unserved(queue.name, workers), silent_minutes))
+    });
+    for queue in busy.into_iter().take(EXAMINED_QUEUES) {
+        queue.has_abandoned_job = abandoned_job(&store.inspected_queue(queue.name)?, workers)
+            .await?
+            .is_some();
+    }
+
+    for queue in summaries
+        .iter_mut()
+        .filter(|queue| queue.is_failing())
+        .take(EXAMINED_QUEUES)
+    {
+        queue.error = recent_error(&store.inspected_queue(queue.name)?).await?;
+    }
+    Ok(())
+}
+
 /// The data for one queue's row.
 struct QueueSummary<'a> {
     name: &'a str,
@@ -129,6 +173,9 @@ struct QueueSummary<'a> {
     /// The size of each list. A count that `is_cut` stopped at a limit, and may be too low.
     counts: Vec<(JobList, JobCount)>,
     has_refused_jobs: bool,
+    has_abandoned_job: bool,
+    /// The id and the error of a job, if the queue is failing.
+    error: Option<(i64, String)>,
     /// The counts of runs in recent minutes, each with its age in minutes.
     activity: Vec<(i64, Activity)>,
 }
@@ -139,20 +186,21 @@ impl QueueSummary<'_> {
         found.expect("each list was counted").1
     }
 
+    fn is_failing(&self) -> bool {
+        is_failing(&self.activity, self.jobs(Phase::Scheduled).jobs > 0)
+    }
+
     /// The concerns that apply, the most urgent first.
     fn concerns(&self, workers: &[LiveWorker]) -> Vec<Concern> {
         let ready = self.jobs(Phase::Ready);
-        let has_no_worker = lacks_worker(self.name, self.settings, ready, workers);
+        let has_no_worker = self.has_abandoned_job || lacks_worker(self.name, self.settings, ready, workers);
         // A missing worker or a pause explains a long wait, and has its own badge.
         let is_behind = ready.oldest_ready_s >= Some(LONG_WAIT_S) && !has_no_worker && !self.settings.paused;
-
-        let Activity { done, failed, .. } = total(&self.activity, 0..FAILING_MINUTES);
-        let is_failing = failed > 0 && 100 * failed >= FAILING_PERCENT * (done + failed);
 
         let checks = [
             (Concern::NoWorker, has_no_worker),
             (Concern::Refused, self.has_refused_jobs),
-            (Concern::Failing, is_failing),
+            (Concern::Failing, self.is_failing()),
             (Concern::DeadJobs, self.jobs(Phase::Dead).jobs > 0),
             (Concern::Behind, is_behind),
             (Concern::Paused, self.settings.paused),
@@ -170,11 +218,14 @@ impl QueueSummary<'_> {
         let oldest_ready = self.jobs(Phase::Ready).oldest_ready_s.map(duration);
 
         html! {
-            tr {
+            tr data-key=(self.name) {
                 td.queue-name {
                     a href=(link(self.name, &[])) { (queue_name(self.name)) }
                     @for concern in concerns { " " (concern.badge()) }
                     div.small { (other_settings) }
+                    @if let Some((job, error)) = &self.error {
+                        div.small.alarm { a href=(link(self.name, &[("job", job)])) { (excerpt(error.as_bytes(), SHORT)) } }
+                    }
                 }
                 td.queue-chart { (sparkline(&self.activity)) }
                 @for (list, found) in &self.counts { (self.count_cell(*list, *found)) }

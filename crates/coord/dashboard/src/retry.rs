@@ -44,6 +44,7 @@ pub(crate) async fn ask_about_job(queue: &Queue, job: &Job, from: Option<&str>) 
         }
     };
     let fields = html! {
+        @if let Some(died_at) = job.died_at { input type="hidden" name="seen" value=(died_at); }
         @if let Some(step) = from {
             input type="hidden" name="step" value=(step);
             button.main.danger name="action" value="retry_from" { "Retry from this step" }

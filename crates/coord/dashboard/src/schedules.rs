@@ -43,7 +43,7 @@ pub(crate) async fn schedule_table(
 
     let rows = html! {
         @for schedule in &schedules {
-            tr {
+            tr data-key=(schedule.name) {
                 td { (schedule.name) }
                 td { code { (schedule.spec) } }
                 td { (queue_name(&schedule.queue)) }

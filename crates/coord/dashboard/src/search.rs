@@ -1,6 +1,5 @@
 //! The search in all queues (CI-04): for all jobs of a tenant or a key, and for a text in the newest jobs.
 
-use axum::http::StatusCode;
 use esker_coord_runtime::{JobCounts, JobQuery, MAX_FOUND, Name, Store, engine, queue_reasons};
 use maud::{Markup, html};
 
@@ -48,12 +47,12 @@ pub(crate) async fn show(store: &Store, text: &str, query: &Query) -> Result<Vie
             .await?;
         let is_full = found.jobs.len() >= MAX_FOUND;
         let none = if sections.is_empty() {
-            "No job has this as its id, key or tenant, or in its payload or error."
+            "No stored job has this as its id, key or tenant, or in its payload or errors."
         } else {
             "No jobs."
         };
         let section = html! {
-            @if !sections.is_empty() { h2 { "With this id, or this text in the payload or error" } }
+            @if !sections.is_empty() { h2 { "With this id, or this text in the payload, the idempotency key or an error" } }
             (jobs_table(&rows(store, found.jobs).await?, none))
             @if is_full { p.small { "These are the newest matches. There may be more." } }
             @if found.is_cut {
@@ -69,14 +68,11 @@ pub(crate) async fn show(store: &Store, text: &str, query: &Query) -> Result<Vie
 }
 
 /// The page of a job, whichever queue has it.
-pub(crate) async fn show_job(store: &Store, id: i64) -> Result<View, Problem> {
+pub(crate) async fn show_job(store: &Store, id: i64, follows_action: bool) -> Result<View, Problem> {
     let found = engine(store).search_jobs(id.to_string(), false).await?;
     match found.jobs.first().filter(|(_, first)| *first == id) {
-        Some((queue, _)) => job::show(&store.inspected_queue(queue)?, id).await,
-        None => Err(Problem(
-            StatusCode::NOT_FOUND,
-            format!("Job {id} has ended, or was cancelled."),
-        )),
+        Some((queue, _)) => job::show(&store.inspected_queue(queue)?, id, follows_action).await,
+        None => Ok(job::ended(None, id, follows_action)),
     }
 }
 

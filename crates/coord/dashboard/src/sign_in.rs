@@ -11,7 +11,7 @@ use axum::{
 };
 use subtle::ConstantTimeEq as _;
 
-use crate::page::{Problem, Query};
+use crate::page::{Problem, Query, cookies};
 
 /// Lets in only browsers that have opened a link with a random key. The key is valid as long as the process runs.
 #[derive(Clone)]
@@ -64,18 +64,14 @@ async fn check(State(sign_in): State<SignIn>, request: Request, next: Next) -> R
         return ([(header::SET_COOKIE, cookie)], Redirect::to("?")).into_response();
     }
 
-    let is_signed_in = request.headers().get_all(header::COOKIE).iter().any(|line| {
-        let line = String::from_utf8_lossy(line.as_bytes());
-        let mut cookies = line.split(';').filter_map(|cookie| cookie.trim().split_once('='));
-        cookies.any(|(name, key)| name == sign_in.cookie && sign_in.accepts(key))
-    });
+    let is_signed_in = cookies(request.headers(), &sign_in.cookie).any(|key| sign_in.accepts(key));
     if is_signed_in {
         return next.run(request).await;
     }
 
     Problem(
         StatusCode::FORBIDDEN,
-        "To sign in, open the link that the dashboard printed when it started.".to_owned(),
+        "This browser is not signed in, or the dashboard has restarted. Open the link that it printed at its latest start.".to_owned(),
     )
     .into_response()
 }

@@ -12,7 +12,11 @@ use esker_coord_runtime::{
 };
 use maud::{Markup, html};
 
-use crate::page::{LONG, Problem, Query, SHORT, View, action_form, duration, excerpt, number, table};
+use crate::{
+    actions::Outcome,
+    notice::Notice,
+    page::{LONG, Problem, Query, SHORT, View, action_form, duration, excerpt, number, table},
+};
 
 /// The streams or consumers on one page.
 const PAGE: usize = 100;
@@ -171,13 +175,16 @@ fn failure_notice(failure: &ConsumerFailure, event: Option<&StreamEvent>) -> Mar
     } = failure;
 
     html! {
-        div.notice.problem {
+        div.notice.problem data-key={ (stream) " " (consumer) } {
             strong {
                 "The consumer " (consumer) " of " (stream) " has failed in attempt " (attempt)
                 @if first_offset == last_offset { ", at event " (first_offset) "." }
                 @else { ", at events " (first_offset) " to " (last_offset) ". It retries them one at a time." }
             }
-            pre { (failure.error) }
+            @match failure.error.trim_end().split_once('\n') {
+                Some((headline, trace)) => details { summary { (headline) } pre { (trace) } },
+                None => pre { (failure.error) },
+            }
             @if let Some(event) = event {
                 (event_text(event, 1000))
                 @let offset = event.offset.to_string();
@@ -219,16 +226,19 @@ fn skip_form(stream: &str, consumer: &str, offset: i64, label: &str) -> Markup {
     action_form(stream, None, &fields)
 }
 
-/// Does the action `skip`, and returns the link to the stream's page.
-pub(crate) async fn skip(store: &Store, stream: &str, form: &Query) -> Result<String, Problem> {
+/// Does the action `skip`, and leads to the stream's page.
+pub(crate) async fn skip(store: &Store, stream: &str, form: &Query) -> Result<Outcome, Problem> {
     let consumer = form.get("consumer").unwrap_or_default();
     let offset = form.number("offset")?.unwrap_or_default();
 
-    if !store.stream(stream)?.skip(consumer, offset).await? {
-        let reason = "Nothing was skipped, because this is no longer the consumer's next event.";
-        return Err(Problem(StatusCode::CONFLICT, reason.to_owned()));
-    }
-    Ok(link(&[("stream", stream)]))
+    let notice = if store.stream(stream)?.skip(consumer, offset).await? {
+        Notice::done(format!("The consumer {consumer} has skipped event {offset}."))
+    } else {
+        Notice::unchanged(&format!(
+            "event {offset} is no longer the next one of the consumer {consumer}"
+        ))
+    };
+    Ok(Outcome::Told(link(&[("stream", stream)]), notice))
 }
 
 /// The event at exactly this offset, if the stream still has it.

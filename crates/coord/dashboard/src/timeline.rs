@@ -72,7 +72,7 @@ fn failed_entry(details: &JobDetails, history: &StepHistory) -> Markup {
     let is_dead = details.job.died_at.is_some();
     html! {
         // In maud, `.bad[condition]` sets the CSS class `bad` if the condition holds.
-        li.bad[!is_retrying].warn[is_retrying] {
+        li.bad[!is_retrying].warn[is_retrying] data-key=(history.name) {
             div.row {
                 div.grow {
                     strong { (history.name) } " "
@@ -97,7 +97,7 @@ fn failed_attempts(failures: &[AttemptFailure]) -> Markup {
         @if !failures.is_empty() {
             ol.attempts {
                 @for (index, failure) in failures.iter().enumerate().skip(hidden) {
-                    li {
+                    li data-key=(index) {
                         span.small { "Attempt " (index + 1) }
                         div.attempt-error { (attempt_error(failure)) }
                         span.small { (time(failure.step.created_at)) }
@@ -164,7 +164,7 @@ fn entry(details: &JobDetails, history: &StepHistory, step: &Step, children: &Ma
     };
 
     html! {
-        li.bad[has_failed].warn[is_waiting && !has_failed].good[!is_open && !has_failed] {
+        li.bad[has_failed].warn[is_waiting && !has_failed].good[!is_open && !has_failed] data-key=(history.name) {
             div.row {
                 div.grow {
                     strong { (history.name) } " "

@@ -11,11 +11,11 @@
 //! effect, for example by hiding events, and prints what it did.
 
 use anyhow::bail;
-use esker_relay::internal::{Change, Effect, ListedRoom, Subject, Value, author, event};
+use esker_relay::internal::{Change, Effect, ListedRoom, Subject, Value, author, event, events_and_files};
 use serde_json::json;
 
 use crate::{
-    administration::{self, Settings, contents, entry_of, shown, with_files},
+    administration::{self, Settings, entry_of, shown, with_files},
     context::Context,
     exit::{Exit, Usage},
     output::{self, printable},
@@ -271,7 +271,7 @@ fn print_preview(change: &Change, hidden: u64, files: u64, json: bool) -> std::i
     match &change.value {
         Some(Value::Denied(_)) => output::line(format_args!(
             "would ban {entry}, which hides {}",
-            contents(hidden, files)
+            events_and_files(hidden, files)
         )),
         Some(Value::Allowed(_)) => output::line(format_args!("would allow {entry}")),
         Some(Value::Text(text)) => output::line(format_args!("would set {entry} to `{text}`")),

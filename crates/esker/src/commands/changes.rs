@@ -11,10 +11,10 @@ use std::io::{self, IsTerminal as _};
 
 use anyhow::bail;
 use esker_nostr::nip19;
-use esker_relay::internal::{Change, Operator, Subject, Value};
+use esker_relay::internal::{Change, Operator, Subject, Value, events_and_files};
 
 use crate::{
-    administration::{self, Settings, contents, sentence, to_json},
+    administration::{self, Settings, sentence, to_json},
     context::Context,
     exit::{Exit, Usage},
     output,
@@ -90,11 +90,8 @@ pub(crate) async fn list(context: Context, Changes { limit }: Changes) -> anyhow
                 Operator::Key(key) => nip19::npub(key),
                 Operator::Local => "local".to_owned(),
             };
-            // A change has an `effect` if it hides, restores or deletes events. Only then can it affect uploaded files.
-            let files = match made.effect {
-                Some(_) => settings.files_named(&made.change).await?,
-                None => 0,
-            };
+            // A change has recorded its files only once it is carried out, and only since 0.2.
+            let files = made.files.max(settings.files_named(&made.change).await?);
             output::line(format_args!(
                 "{}\t{}\t{by}\t{}",
                 made.number,
@@ -142,8 +139,7 @@ pub(crate) async fn undo(context: Context, args: Undo) -> anyhow::Result<Exit> {
             return settings.report(first_new).await;
         }
 
-        // Wait until the new changes are carried out, and print them. Then name the old ones that were spared, without
-        // counting their uploaded files.
+        // Wait until the new changes are carried out, and print them. Then name the old ones that were spared.
         let new_ones: Vec<_> = relay
             .action_of(first_new)
             .iter()
@@ -154,7 +150,7 @@ pub(crate) async fn undo(context: Context, args: Undo) -> anyhow::Result<Exit> {
             eprintln!(
                 "change {} was not undone, because its entry was changed since: {}",
                 made.number,
-                sentence(made, 0)
+                sentence(made, made.files)
             );
             is_partial = true;
         }
@@ -181,7 +177,7 @@ pub(crate) async fn purge(context: Context, args: Purge) -> anyhow::Result<Exit>
         // The files are counted first, because the relay may delete them as soon as the change is stored.
         let files = settings.relay.count_files(&change).await?;
         if !args.yes {
-            confirm(&contents(held, files)).await?;
+            confirm(&events_and_files(held, files)).await?;
         }
 
         let number = settings.relay.change(change).await?;

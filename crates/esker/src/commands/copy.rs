@@ -20,13 +20,13 @@ use std::{
 use crate::backup::uploads::mirror;
 use anyhow::Context as _;
 use esker_coord::Location;
-use esker_relay::internal::{CopySource, StoreCopy, copy_store, is_same_store};
+use esker_relay::internal::{CopySource, StoreCopy, copy_store, events_and_files, is_same_store};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    administration::{self, contents, events},
+    administration::{self, events},
     commands::serve::port::store_name,
     config::Config,
     context::Context,
@@ -276,7 +276,11 @@ async fn copy_media(config: &Config, to: &Location, target: &OpenStore, exit: Ex
         let new_folder = store::media_folder(path);
         let (files, problems) = store::fill_media(target, folder, &new_folder, path, Transfer::Copy).await?;
         if files.present > 0 {
-            eprintln!("{} has {}", new_folder.display(), contents(0, files.present));
+            eprintln!(
+                "{} has {}",
+                new_folder.display(),
+                events_and_files(0, files.present)
+            );
         }
         problems
     } else {

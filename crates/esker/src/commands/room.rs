@@ -8,6 +8,7 @@
 //! The functions work through `Settings`, which has the administration API of the open store (`relay`) and the
 //! `--json` flag. They only check arguments and print results.
 
+mod members;
 mod move_in;
 pub(super) mod replies;
 
@@ -34,6 +35,8 @@ Rooms need rooms.enabled. People create and moderate them in their clients, and 
 
 Examples:
   esker room list
+  esker room add gardening npub1… --role moderator
+  esker room remove gardening npub1…
   esker room codes gardening
   esker room revoke gardening sesame
   esker room delete gardening --yes
@@ -56,6 +59,21 @@ enum Command {
         #[arg(long, conflicts_with = "deleted")]
         orphaned: bool,
     },
+    /// List a room's members with their roles
+    Members {
+        /// The room's id
+        id: String,
+    },
+    /// Add a member to a room, or change a member's role
+    Add {
+        #[command(flatten)]
+        member: members::Member,
+        /// The role in the room; without it, a member keeps theirs
+        #[arg(long, value_parser = ["member", "moderator", "admin"])]
+        role: Option<String>,
+    },
+    /// Remove a member from a room
+    Remove(members::Member),
     /// List the codes that admit people to a room
     Codes {
         /// The room's id
@@ -126,6 +144,9 @@ pub(crate) async fn run(context: Context, args: RoomArgs) -> anyhow::Result<Exit
     let work = async |settings: &Settings| match &args.command {
         Command::List { orphaned: true, .. } => list_orphaned(settings).await,
         Command::List { deleted, .. } => list(settings, *deleted).await,
+        Command::Members { id } => members::list(settings, id).await,
+        Command::Add { member, role } => members::add(settings, member, role.as_deref()).await,
+        Command::Remove(member) => members::remove(settings, member).await,
         Command::Codes { id } => codes(settings, id).await,
         Command::Revoke { id, code } => revoke(settings, id, code).await,
         Command::Delete { id, yes } => delete(settings, id, *yes).await,
@@ -142,7 +163,10 @@ pub(crate) async fn run(context: Context, args: RoomArgs) -> anyhow::Result<Exit
     // `Inspect` is for commands that only read. If the store is an app's job database, which has no tables for events,
     // `run_on_community` runs the command on an empty relay in memory. Unlike `run`, it thus adds no tables.
     let access = match args.command {
-        Command::List { orphaned: false, .. } | Command::Codes { .. } | Command::Held => Access::Inspect,
+        Command::List { orphaned: false, .. }
+        | Command::Members { .. }
+        | Command::Codes { .. }
+        | Command::Held => Access::Inspect,
         // `adopt --admin` makes a room even in a store that has no events yet, so it needs the real store.
         Command::Adopt(Adopt { admin: Some(_), .. }) if context.config.rooms.enabled => {
             return Box::pin(administration::run(&context, Access::Change, work)).await;
@@ -257,7 +281,9 @@ async fn adopt(settings: &Settings, args: &Adopt) -> anyhow::Result<()> {
 
     output::result(settings.json, json!({ "room": to_json(&room) }), describe(&room))?;
     if args.admin.is_some() && !args.public {
-        eprintln!("only the admin reads the room so far, and can add its members in a client");
+        eprintln!(
+            "only the admin reads the room so far, and can add its members in a client or with `esker room add`"
+        );
     }
     note_outsiders(settings, &room);
     Ok(())

@@ -57,11 +57,11 @@ for (const [{ sha256 }, content] of [[shown, '<b>stolen</b>'], [harmless, 'dull'
 }
 await page.reload();
 await see(page, 'files');
-await page.getByRole('listitem').filter({ hasText: '<b>stolen</b>' }).getByRole('button', { name: 'Remove the file' }).click();
+await page.locator('section', { hasText: '<b>stolen</b>' }).getByRole('button', { name: 'Remove the file' }).click();
 await page.getByRole('button', { name: 'Undo' }).waitFor();
 assert.equal((await fetch(shown.url)).status, 404);
 await page.getByRole('button', { name: 'Undo' }).click();
-await page.getByRole('listitem').filter({ hasText: 'dull' }).getByRole('button', { name: 'Dismiss' }).click();
+await page.locator('section', { hasText: 'dull' }).getByRole('button', { name: 'Dismiss' }).click();
 await page.getByText('dull').waitFor({ state: 'detached' });
 assert.deepEqual([(await fetch(shown.url)).status, (await fetch(harmless.url)).status], [200, 200]);
 assert.deepEqual(problems.filter((problem) => !problem.startsWith('data:')), []);

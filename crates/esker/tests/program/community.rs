@@ -407,7 +407,7 @@ fn relay_116_a_moderator_signs_in_with_a_link_that_has_only_their_rights() {
     let page = post(&desktop, "/admin/session/link");
     assert!(page.contains("aria-label=\"QR code\""));
     let path = &page[page.find("/admin/session?token=").unwrap()..];
-    let open = || relay.request(&format!("GET {} HTTP/1.1", path.split('<').next().unwrap()), "");
+    let open = || relay.request(&format!("POST {} HTTP/1.1", path.split('<').next().unwrap()), "");
     let opened = open();
     let phone = opened
         .split_once("set-cookie: ")
@@ -491,4 +491,58 @@ async fn relay_115_sync_makes_no_room_elsewhere() {
     folder.run(&["sync", "--direction", "up", &host.url]);
     assert_eq!(other.json(&["room", "list"]), json!([]));
     other.ok(&["room", "move-in", &relay.url, "open"]);
+}
+
+#[tokio::test]
+async fn relay_267_commands_add_and_remove_the_members_of_a_room() {
+    let folder = Folder::new();
+    folder.write("esker.toml", "rooms.enabled = true");
+    let relay = Relay::start(&folder, &[]);
+    let [owner, guest] = [1, 2].map(Keys::from_seed);
+    let sign = |keys: &Keys, kind, text| {
+        let tags = [vec!["h", "club"], vec!["restricted"]];
+        keys.sign(kind, esker_events_api::Clock::system().now(), &tags, text)
+    };
+    let mut client = Client::connect(&relay).await;
+    client.offer(&sign(&owner, 9007, "")).await.unwrap();
+
+    let key = guest.public().to_string();
+    for (command, is_changed, role) in [
+        (&["add", "club", &key][..], true, Some("member")),
+        (
+            &["add", "club", &key, "--role", "moderator"],
+            true,
+            Some("moderator"),
+        ),
+        (&["add", "club", &key], false, Some("moderator")),
+        (&["remove", "club", &key], true, None),
+        (&["remove", "club", &key], false, None),
+        (&["add", "club", &key], true, Some("member")),
+        (&["remove", "club", &key], true, None),
+    ] {
+        assert_eq!(
+            folder.json(&[&["room"], command].concat())["changed"],
+            is_changed,
+            "{command:?}"
+        );
+        let members = folder.json(&["room", "members", "club"]);
+        let member = members
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|member| member["key"] == key);
+        assert_eq!(
+            member.and_then(|member| member["role"].as_str()),
+            role,
+            "{command:?}"
+        );
+    }
+    assert!(client.offer(&sign(&guest, 9, "hello")).await.is_err());
+
+    let last_admin = folder.run(&["room", "remove", "club", &owner.public().to_string()]);
+    assert!(
+        last_admin.code != Some(0) && last_admin.stderr.contains("admin"),
+        "{last_admin:?}"
+    );
+    folder.ok(&["check"]);
 }

@@ -3,6 +3,7 @@
 mod apps;
 mod bucket;
 mod clients;
+mod console;
 mod histories;
 #[cfg(target_os = "linux")]
 mod owners;

@@ -27,7 +27,7 @@ async fn relay_10_the_program_prints_an_address_that_signs_in() {
     until(async || folder.ok(&["admin"]).starts_with(&page)).await;
     let address = folder.ok(&["admin"]);
     let answer = get(address.trim());
-    assert!(answer.contains("set-cookie: esker_session="), "{answer}");
+    assert!(answer.contains("data-sign-in-link"), "{answer}");
     assert!(get(&format!("{page}/readyz")).ends_with("\r\n\r\nok\n"));
     let public = folder.json(&["admin", "--set", "relay.url=wss://relay.example/nostr"]);
     let public = public["address"].as_str().unwrap();

@@ -251,7 +251,7 @@ impl Relay {
         let origin = format!("http://{}", self.address());
         let link = folder.ok(&[&["admin", "--url", &origin], args].concat());
         let answer = self.request(
-            &format!("GET {} HTTP/1.1", link.trim().strip_prefix(&origin).unwrap()),
+            &format!("POST {} HTTP/1.1", link.trim().strip_prefix(&origin).unwrap()),
             "",
         );
         let cookie = answer.split_once("set-cookie: ").unwrap().1;

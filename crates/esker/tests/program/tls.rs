@@ -266,7 +266,7 @@ async fn relay_131_the_port_for_tls_trusts_no_header_and_has_no_metrics() {
         .request(
             HOST,
             &format!(
-                "GET {} HTTP/1.1",
+                "POST {} HTTP/1.1",
                 link.trim().strip_prefix("https://relay.test").unwrap()
             ),
         )

@@ -35,8 +35,8 @@ use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, PublicKey, kin
 use super::{Administration, CommandError};
 use crate::{
     community::rooms::{
-        Edit, Edits, Room, RoomDraft, RoomEvents, RoomImport, Rooms, Standing, VALUES_AT_ONCE, deletion,
-        operator_actions, orphans, room_of,
+        Edit, Edits, Rank, Room, RoomDraft, RoomEvents, RoomImport, Rooms, Standing, VALUES_AT_ONCE,
+        deletion, operator_actions, orphans, room_of,
     },
     kinds::{
         CREATE_INVITE, DELETE_EVENT, JOIN_ROOM, LEAVE_ROOM, PUT_USER, REMOVE_USER, ROOM_CONTROL, ROOM_LISTS,
@@ -155,6 +155,35 @@ impl Administration {
             .filter(|(_, room)| is_wanted(room))
             .map(|(id, room)| ListedRoom::new(&self.node.settings(), &id, &room));
         Ok(listed.collect())
+    }
+
+    /// The members of a room, each with its role: `member`, `moderator` or `admin`.
+    pub async fn room_members(&self, id: &str) -> Result<Vec<(PublicKey, &'static str)>, CommandError> {
+        self.read_rooms().await?;
+        let room = operator_actions::live_room(&self.node, id).await?;
+        let role = |key: &PublicKey| match room.rank(key) {
+            Rank::Admin => "admin",
+            Rank::Moderator => "moderator",
+            _ => "member",
+        };
+        Ok(room.members().map(|(key, _)| (*key, role(key))).collect())
+    }
+
+    /// Adds a member to a room, or gives a member another role. Returns `false` if there was nothing to do.
+    pub async fn add_to_room(
+        &self,
+        id: &str,
+        key: PublicKey,
+        role: Option<&str>,
+    ) -> Result<bool, CommandError> {
+        self.read_rooms().await?;
+        Ok(operator_actions::add_member(&self.node, id, key, role).await?)
+    }
+
+    /// Removes a member from a room. Returns `false` if the key is not a member.
+    pub async fn remove_from_room(&self, id: &str, key: PublicKey) -> Result<bool, CommandError> {
+        self.read_rooms().await?;
+        Ok(operator_actions::remove_member(&self.node, id, key).await?)
     }
 
     /// The invite codes of a room, the newest first.

@@ -55,7 +55,7 @@ impl Panel for HookPanel {
         html! { section.card { h2 { "Hooks" } (hooks) } }
     }
 
-    /// Warns if a hook has dead jobs. Returns `None` if there are no hooks.
+    /// Warns if a hook has dead jobs, or makes no progress (RELAY-262). Returns `None` if there are no hooks.
     fn health(&self, _: &mut Vec<Status>, inspection: &Inspection) -> Option<Finding> {
         self.0.first()?;
         let is_own = |queue: &&QueueInspection| self.0.iter().any(|hook| hook.queue == queue.name);
@@ -65,7 +65,15 @@ impl Panel for HookPanel {
             .filter(is_own)
             .map(|queue| queue.dead)
             .sum();
+        let stalled = self.0.iter().filter_map(|hook| {
+            let queue = inspection.queues.iter().find(|queue| queue.name == hook.queue)?;
+            Some(format!("`{}` is {}", hook.name, stall(hook, queue)?))
+        });
+        let stalled = stalled.collect::<Vec<_>>().join(", ");
         let finding = match dead {
+            0 if !stalled.is_empty() => Level::Warning
+                .of("hooks", stalled)
+                .remedy("the console's Work page shows why the jobs wait, and runs them now"),
             0 => Level::Ok.of("hooks", "no job is dead"),
             dead => Level::Warning
                 .of("hooks", format!("they have {}", counted(dead, "dead job")))
@@ -77,6 +85,17 @@ impl Panel for HookPanel {
             dead,
         ))
     }
+}
+
+/// The seconds after which a ready job shows that its hook is behind.
+const LONG_WAIT_S: i64 = 60;
+
+/// The label of a hook whose jobs wait. The relay schedules a job for later only if it awaits a retry.
+fn stall(hook: &HookSummary, queue: &QueueInspection) -> Option<&'static str> {
+    if queue.scheduled > 0 && hook.service.is_some() {
+        return Some("retrying");
+    }
+    (queue.oldest_ready_s > Some(LONG_WAIT_S)).then_some("behind")
 }
 
 /// Shows one hook. Its badge also warns about failed deliveries, which a running worker does not report.
@@ -96,13 +115,12 @@ fn hook_item(
         |status| (status.health, status.text),
     );
 
-    // The first matching arm wins. A hook's job is scheduled for later only when it awaits a retry.
+    // The first matching arm wins.
     let badge = match queue {
         _ if is_paused => html! { span.badge.warn { "paused" } },
         _ if health != Health::Working => badge(health),
         Some(queue) if queue.dead > 0 => html! { span.badge.bad { "has dead jobs" } },
-        Some(queue) if queue.scheduled > 0 => html! { span.badge.warn { "retrying" } },
-        Some(queue) if queue.oldest_ready_s > Some(60) => badge(Health::Lagging),
+        Some(queue) if let Some(label) = stall(hook, queue) => html! { span.badge.warn { (label) } },
         _ => badge(health),
     };
 
@@ -111,6 +129,32 @@ fn hook_item(
         @if let Some(queue) = queue {
             @let name: String = form_urlencoded::byte_serialize(queue.name.as_bytes()).collect();
             a.small href={ "?queue=" (name) @if queue.dead > 0 { "&state=dead" } } { (counts(queue)) }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn relay_262_the_label_and_the_health_report_agree_about_a_hook_that_is_behind() {
+        let panel = HookPanel::new(&[Hook::queue("orders", esker_nostr::Filter::default(), "q")]);
+        for (waited, level) in [(60, Level::Ok), (61, Level::Warning)] {
+            let queue = QueueInspection {
+                name: "q".into(),
+                // The app's own workers may schedule jobs for any reason.
+                scheduled: 1,
+                oldest_ready_s: Some(waited),
+                ..QueueInspection::default()
+            };
+            let inspection = Inspection {
+                queues: vec![queue],
+                ..Inspection::default()
+            };
+            let card = panel.card(&mut Vec::new(), &inspection, &Controls::default());
+            assert_eq!(card.into_string().contains(">behind<"), level == Level::Warning);
+            assert_eq!(panel.health(&mut Vec::new(), &inspection).unwrap().status, level);
         }
     }
 }

@@ -9,20 +9,49 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use esker_coord_runtime::{Attempt, JobError};
+use esker_coord_runtime::{Attempt, JobError, engine};
 use esker_external::{Connector, send};
 use esker_nostr::{Canonical, EventFields};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use hyper::{HeaderMap, Request, StatusCode, Uri};
+use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 use tokio::time::{Instant, timeout};
 
 use super::Hook;
-use crate::{http::response, services::ServiceError, settings::DAY, text::duration};
+use crate::{http::response, node::Node, services::ServiceError, settings::DAY, text::duration};
 
 /// The pause that a web hook's server asks for, up to a day.
 fn retry_after(headers: &HeaderMap, now: i64) -> Option<i64> {
     response::retry_after(headers, now, DAY)
+}
+
+/// The progress of a job that waits for the end of a pause. If the job comes back earlier, an operator has started it,
+/// and any node delivers it (RELAY-268).
+#[derive(Serialize, Deserialize)]
+struct Deferral {
+    /// The store's time.
+    deferred_until: i64,
+}
+
+impl Deferral {
+    async fn note(job: &Attempt, seconds: u64) -> Result<Duration, JobError> {
+        let deferred_until = job
+            .claimed_at
+            .unwrap_or_default()
+            .saturating_add_unsigned(seconds);
+        job.report(&Self { deferred_until }).await?;
+        Ok(Duration::from_secs(seconds))
+    }
+
+    async fn is_cut_short(node: &Node, job: &Attempt) -> Result<bool, JobError> {
+        let details = engine(&node.coordination)
+            .job_details(job.queue.clone(), job.id)
+            .await?;
+        let deferral =
+            details.and_then(|details| serde_json::from_str::<Self>(&details.facts.progress?).ok());
+        Ok(deferral.is_some_and(|deferral| job.claimed_at < Some(deferral.deferred_until)))
+    }
 }
 
 /// The URL of a web hook, and its secret.
@@ -73,10 +102,16 @@ impl Endpoint {
 
     /// Posts a job's event. Succeeds on a status of 2xx. After 410 the job is dead at once. Redirects are not followed.
     /// A `Retry-After` header pauses all of this node's deliveries to the endpoint.
-    pub(super) async fn deliver(&self, hook: &Hook, job: &Attempt, now: i64) -> Result<(), JobError> {
+    pub(super) async fn deliver(&self, hook: &Hook, node: &Node, job: &Attempt) -> Result<(), JobError> {
+        let now = node.clock.now();
         let paused_until = *self.paused_until.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(left) = paused_until.and_then(|until| until.checked_duration_since(Instant::now())) {
-            return Err(JobError::snooze_for(Duration::from_secs(left.as_secs() + 1)));
+            if !Deferral::is_cut_short(node, job).await? {
+                return Err(JobError::snooze_for(
+                    Deferral::note(job, left.as_secs() + 1).await?,
+                ));
+            }
+            *self.paused_until.lock().unwrap_or_else(PoisonError::into_inner) = None;
         }
 
         let answered = timeout(
@@ -101,10 +136,8 @@ impl Endpoint {
                 // must not use up the attempts sooner than that. Jobs count whole seconds, so one more ensures that the
                 // pause is over.
                 let usual = 5 << (job.attempts - 1).clamp(0, 9);
-                Err(JobError::retry_in(
-                    error,
-                    Duration::from_secs((pause.cast_unsigned() + 1).max(usual)),
-                ))
+                let delay = Deferral::note(job, (pause.cast_unsigned() + 1).max(usual)).await?;
+                Err(JobError::retry_in(error, delay))
             }
         }
     }

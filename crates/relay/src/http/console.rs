@@ -6,6 +6,7 @@ mod audit_text;
 mod browse;
 mod confirm;
 pub(crate) mod events;
+pub(crate) mod files;
 pub(crate) mod forms;
 pub(crate) mod frame;
 mod history;
@@ -38,7 +39,10 @@ pub(super) fn routes() -> Router<Arc<Site>> {
         .route("/admin/author/{key}", get(browse::of_author))
         .route("/admin/event/{id}", get(browse::of_event))
         .route("/admin/members", get(members::page))
-        .route("/admin/settings", get(settings::page))
+        .route(
+            "/admin/settings",
+            get(settings::page).post(settings::description::save),
+        )
         .route("/admin/changes", get(history::page))
         .route("/admin/work", get(work::page).post(work::change))
         .route("/admin/jobs", post(work::change_dead_jobs))

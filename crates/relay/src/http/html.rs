@@ -95,7 +95,7 @@ pub(crate) fn mark(info: &Info) -> Markup {
 
 /// An error page.
 pub(crate) fn problem(status: StatusCode, text: &str) -> Response {
-    let body = html! { main.public { h1 { "That did not work" } p.notice.problem { (foreign(text)) } p { a href="/admin" { "Back" } } } };
+    let body = html! { main.public { h1 { "That did not work" } p.notice.problem role="alert" { (foreign(text)) } p { a href="/admin" { "Back" } } } };
     let mut response = page("Esker", "", &body);
     *response.status_mut() = status;
     response

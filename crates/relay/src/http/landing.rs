@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use esker_dashboard::internal::{refreshing, status_bar};
 use esker_nostr::{PublicKey, nip19};
 use maud::{Markup, html};
 use tokio::time::timeout;
@@ -32,10 +33,11 @@ pub(super) async fn body(site: &Site, settings: &Settings, info: &Info) -> Marku
     html! {
         section.card { (address(info)) }
         (joining(settings))
-        @if settings.is_public() { div data-live="/figures" { (figures(site)) } }
+        @if settings.is_public() { (figures(site)) }
         section.card { (rules(settings)) }
         section.card { (about(settings, info, &people)) }
         p.small { a href="/admin" { "Sign in as an operator" } " · " a href="/versions" { "Restore your profile or a list" } }
+        (status_bar(None))
     }
 }
 
@@ -48,7 +50,7 @@ pub(super) fn figures(site: &Site) -> Markup {
         (number(counters.sessions_open.get()), "open connections"),
         (number(counters.subscriptions_open.get()), "open subscriptions"),
     ];
-    html! { (chart::figures(&figures)) (chart(&hours)) }
+    refreshing("/figures", &html! { (chart::figures(&figures)) (chart(&hours)) })
 }
 
 /// The address for clients.
@@ -76,7 +78,11 @@ fn joining(settings: &Settings) -> Markup {
         @if settings.rules.has_members {
             section.card {
                 h2 { "How to join" }
-                p { "Ask the operator for an invite, and open its link. If you have only a code, enter it here." }
+                p {
+                    @if settings.has_membership() { "Ask the operator for an invite, and open its link. " }
+                    @else { "You need no invite to use this relay. An invite puts you on its list of members. " }
+                    "If you have a code, enter it here."
+                }
                 form.line action="/join" {
                     label { span { "Invite code" } input name="c" required autocomplete="off" autocapitalize="none"; }
                     button.main { "Continue" }

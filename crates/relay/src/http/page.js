@@ -28,15 +28,28 @@ for (const all of document.querySelectorAll('input[name=all]')) {
 const answered = document.querySelector('[data-sent-from]');
 if (answered) history.replaceState(null, '', answered.dataset.sentFrom);
 
-// A double click sends a form once. A repeated ban would be a second action, whose undo leaves the first in force.
-document.addEventListener('click', (click) => {
-  if (click.detail > 1 && click.target.closest('form button')) click.preventDefault();
-});
+// A sign-in link opens a form, because programs that preview links would otherwise use it up.
+const linkForm = document.querySelector('form[data-sign-in-link]');
+const sendLinkForm = () => linkForm?.requestSubmit();
+if (document.prerendering) document.addEventListener('prerenderingchange', sendLinkForm);
+else sendLinkForm();
+
+// Rejects with this message if a promise takes more than a minute.
+function withinAMinute(promise, message) {
+  return Promise.race([promise, new Promise((_, reject) => setTimeout(() => reject(new Error(message)), 60_000))]);
+}
 
 // Signs with the key that the browser's extension holds (NIP-07).
-function sign(kind, tags) {
+async function sign(template) {
   if (!window.nostr) throw new Error('This browser has no extension that holds a Nostr key (NIP-07).');
-  return window.nostr.signEvent({ kind, created_at: Math.floor(Date.now() / 1000), tags, content: '' });
+  const unsigned = 'Your extension has not signed the request. Unlock it, and try again.';
+  const signing = window.nostr.signEvent({ created_at: Math.floor(Date.now() / 1000), content: '', ...template });
+  const event = await withinAMinute(signing, unsigned).catch((error) => {
+    const reason = error?.message ?? error;
+    throw new Error(reason && reason !== unsigned ? `Your extension has refused to sign: ${reason}` : unsigned);
+  });
+  if (!event?.sig) throw new Error(unsigned);
+  return event;
 }
 
 // Runs an action when a button is pressed, unless it is running already, and shows why it has failed.
@@ -60,7 +73,7 @@ function onClick(selector, action) {
 
 onClick('button[data-sign-in]', async () => {
   const url = new URL('/admin/session', location.href).href;
-  const event = await sign(27235, [['u', url], ['method', 'POST']]);
+  const event = await sign({ kind: 27235, tags: [['u', url], ['method', 'POST']] });
   const authorization = 'Nostr ' + btoa(JSON.stringify(event));
   const answer = await fetch(url, { method: 'POST', headers: { authorization } });
   if (!answer.ok) throw new Error(await answer.text());
@@ -69,17 +82,18 @@ onClick('button[data-sign-in]', async () => {
 
 // Sends the request to join (NIP-43) as a client does, so that the same rules and limits apply.
 onClick('button[data-join]', async (button) => {
-  const request = await sign(28934, [['claim', button.dataset.join]]);
+  const request = await sign({ kind: 28934, tags: [['claim', button.dataset.join]] });
   const socket = new WebSocket(location.origin.replace('http', 'ws') + button.dataset.path);
-  const [accepted, message] = await new Promise((resolve, reject) => {
+  const silent = 'The relay did not answer. Try again.';
+  const answered = new Promise((resolve, reject) => {
     socket.onopen = () => socket.send(JSON.stringify(['EVENT', request]));
-    socket.onclose = () => reject(new Error('The relay did not answer. Try again.'));
+    socket.onclose = () => reject(new Error(silent));
     socket.onmessage = ({ data }) => {
       const [type, , ...answer] = JSON.parse(data);
       if (type === 'OK') resolve(answer);
     };
   });
-  socket.close();
+  const [accepted, message] = await withinAMinute(answered, silent).finally(() => socket.close());
   const text = message.replace(/^[a-z-]+: (.)/, (_, first) => first.toUpperCase()) + '.';
   if (!accepted) throw new Error(text);
   button.hidden = true;
@@ -88,13 +102,3 @@ onClick('button[data-join]', async (button) => {
   joined.hidden = false;
   joined.focus();
 });
-
-// Figures that update themselves while the page is visible.
-const live = document.querySelector('[data-live]');
-if (live) {
-  setInterval(async () => {
-    if (document.hidden) return;
-    const answer = await fetch(live.dataset.live).catch(() => null);
-    if (answer && answer.ok) live.innerHTML = await answer.text();
-  }, 10000);
-}

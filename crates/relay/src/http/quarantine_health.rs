@@ -17,7 +17,7 @@ use super::{health::deadline, html::counted};
 use crate::{
     finding::{Finding, Level},
     node::Node,
-    services::moderation::cases,
+    services::{moderation::cases, retention::Timeline},
     settings::{Cause, Hold, Settings},
 };
 
@@ -118,6 +118,8 @@ async fn describe(node: &Node, cases: &[Case]) -> Result<Finding, Error> {
         }
     }
 
+    sentences.extend(hidden_files(node).await?);
+
     let finding = match removals.first() {
         Some(first) => Level::Warning.of(CHECK, sentences.join("; ")).remedy(format!(
             "to get the removed events back, correct {}. If you meant it, `esker purge {}` deletes {} now; `esker changes` lists all removals",
@@ -125,7 +127,7 @@ async fn describe(node: &Node, cases: &[Case]) -> Result<Finding, Error> {
             first.number,
             counted(first.events, "event"),
         )),
-        None if bans.is_empty() => Level::Ok.of(CHECK, "no event awaits deletion"),
+        None if sentences.is_empty() => Level::Ok.of(CHECK, "no event awaits deletion"),
         None => Level::Ok.of(CHECK, sentences.join("; ")),
     };
     Ok(finding.gauge(
@@ -133,6 +135,31 @@ async fn describe(node: &Node, cases: &[Case]) -> Result<Finding, Error> {
         "Events of bans and sudden removals that await deletion.",
         total,
     ))
+}
+
+/// The sentence about the files that bans have hidden, if any await deletion.
+async fn hidden_files(node: &Node) -> Result<Option<String>, Error> {
+    let settings = node.snapshot();
+    let timeline = Timeline::read(node).await?;
+    let bans = settings.stored.history.iter().filter(|made| made.files > 0);
+    let held: Vec<_> = bans
+        .filter_map(|made| match settings.hold(made.number) {
+            Hold::Since(since) if timeline.elapsed(since) < settings.undo_seconds() => {
+                Some((since, made.files))
+            }
+            _ => None,
+        })
+        .collect();
+
+    let Some((first, _)) = held.iter().min() else {
+        return Ok(None);
+    };
+    let files = counted(held.iter().map(|(_, files)| files).sum(), "file");
+    let start = if held.len() > 1 { ", starting" } else { "" };
+    Ok(Some(format!(
+        "{files} hidden by bans will be deleted{start} {}",
+        deadline(node, *first).await?
+    )))
 }
 
 /// The settings that may have caused some removals.

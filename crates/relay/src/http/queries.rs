@@ -5,6 +5,7 @@
 //! holds the events that bans have hidden. An *offset* is an event's position in the store's change log.
 
 mod arrivals;
+mod dismissals;
 mod reports;
 
 use std::sync::Arc;
@@ -16,7 +17,8 @@ use esker_nostr::{Canonical, Event, EventId, Filter, PublicKey, kind};
 
 pub(crate) use self::{
     arrivals::{RecentArrivals, Tally},
-    reports::{REPORTS, Reported, targets_of},
+    dismissals::{DISMISSED, dismissal_name, with_dismissal},
+    reports::{REPORTS, ReportTarget, Reported, targets_of},
 };
 use super::people::People;
 use crate::{

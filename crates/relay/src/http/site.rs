@@ -89,6 +89,8 @@ pub(crate) struct Site {
     /// The cached key that signs the console's sessions. The number identifies the key's latest rotation at the time of
     /// loading, so that a later rotation invalidates the cache.
     pub(super) session_key: Mutex<Option<(i64, Signer)>>,
+    /// Held while a form of the console changes something, so that its repeat finds that done (RELAY-260).
+    pub(crate) acting: Mutex<()>,
 }
 
 impl Site {
@@ -111,6 +113,7 @@ impl Site {
             health: Health::default(),
             epoch: Cached::default(),
             session_key: Mutex::default(),
+            acting: Mutex::default(),
         })
     }
 

@@ -1,4 +1,5 @@
-// The script of `/versions`.
+// The script of `/versions`. It signs through `page.js`, which runs first.
+/* global sign */
 
 const show = document.querySelector('[data-show-versions]');
 const versions = document.querySelector('[data-versions]');
@@ -6,12 +7,6 @@ const problem = document.querySelector('[data-problem]');
 const restored = document.querySelector('[data-restored]');
 
 const now = () => Math.floor(Date.now() / 1000);
-
-// Signs with the key that the browser's extension holds (NIP-07).
-function sign(template) {
-  if (!window.nostr) throw new Error('This browser has no extension that holds a Nostr key (NIP-07).');
-  return window.nostr.signEvent({ created_at: now(), content: '', ...template });
-}
 
 async function load() {
   const url = new URL('/versions', location.href).href;

@@ -180,6 +180,14 @@ impl<'s> Records<'s> {
         }
     }
 
+    /// Starts after the record whose name is the prefix and this text.
+    pub(super) fn after(self, name: &str) -> Self {
+        Self {
+            after: format!("{}{name}", self.prefix),
+            ..self
+        }
+    }
+
     /// Returns the full names and the contents of the next page of records.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<(String, Vec<u8>)>>, Error> {
         let page = self

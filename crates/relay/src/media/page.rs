@@ -1,79 +1,36 @@
-//! The page of the operators' web console for uploaded files: the usage, the reported files and the latest ones
-//! (RELAY-149).
-//!
-//! A report (NIP-56) names files by their hashes in `x` tags. It is *open* until an operator dismisses it. A file is
-//! banned like an event, with its hash as the id. Its *owners* are the keys that have uploaded it. It is *hidden* if it
-//! is banned, or if all its owners are.
-//!
-//! `Console` is one request of a signed-in operator. Among the HTML helpers, `hidden` renders a hidden form field,
-//! `decide` a button that changes a setting, and `foreign` a text that a user wrote. `People` renders keys as links.
+//! The console's page of uploaded files: the usage, the reported files, and lists of the others (RELAY-149).
 
-use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use axum::{Router, extract::Request, routing::get};
-use esker_nostr::{Event, EventFields as _, EventId, Filter, PublicKey};
+use esker_nostr::EventId;
 use hyper::StatusCode;
 use maud::{Markup, html};
 
 use super::{
     FileRefusal, Media,
-    catalog::{self, File},
-    download::is_hidden,
+    catalog::{self, FILES, OwnedFile, Records},
     routes::parse_hash,
 };
 use crate::{
     http::{
         Site,
         console::{
-            forms::{decide, form, hidden, list},
+            files,
+            forms::{list, paged},
             frame::{Console, Failed, Page},
-            reports::{DISMISSED, private_reports},
+            reports::{cards, private_reports},
         },
-        html::{ago, bytes, counted, foreign},
-        people::People,
-        queries::REPORTS,
+        html::{bytes, counted},
     },
-    kinds::REPORT,
-    node::TOGETHER,
-    settings::{Subject, Target, Value},
-    text::excerpt,
+    settings::author,
 };
 
-/// The most files that are taken from one report.
-const FILES_PER_REPORT: usize = 5;
+/// The number of files on one page of a list.
+const ROWS: usize = 50;
 
-/// The most reported files on the page.
-const REPORTED_MAX: usize = 50;
-
-/// The most owners, and the most reports, that are shown for one file.
-const LISTED: usize = 5;
-
-/// An open report about a file.
-struct Report {
-    id: EventId,
-    by: PublicKey,
-    /// The reason in the report's tag, followed by the start of its content.
-    text: String,
-}
-
-/// A file, with the open reports about it.
-struct FileRow {
-    hash: String,
-    file: File,
-    reports: Vec<Report>,
-}
-
-/// The hashes that a report names, each with the reason.
-pub(super) fn reported_files(report: &Event) -> Vec<(String, String)> {
-    let tags = report.tags().filter(|tag| tag.name() == "x");
-    let files = tags.filter_map(|tag| {
-        Some((
-            parse_hash(tag.value()?)?,
-            excerpt(tag.get(2).unwrap_or_default(), 100),
-        ))
-    });
-    files.take(FILES_PER_REPORT).collect()
-}
+/// The most reported files on the page. Reports has all.
+const REPORTED_MAX: usize = 20;
 
 impl Media {
     /// Returns the console's routes for files.
@@ -107,38 +64,27 @@ impl Media {
         }
     }
 
-    /// `GET /admin/files`.
+    /// `GET /admin/files`. The parameter `owner` lists the files of one key, and `after` all files from a hash on.
     async fn page(self: Arc<Self>, console: Console) -> Page {
-        let node = &console.site.node;
-        let usage = catalog::usage(node).await?;
-        let reported = reported(&console).await?;
-        let mut latest = Vec::new();
-        for hash in usage.latest.iter().rev() {
-            let file = catalog::file(node, hash).await?;
-            latest.extend(file.map(|file| FileRow {
-                hash: hash.clone(),
-                file,
-                reports: Vec::new(),
-            }));
+        if let Ok(owner) = author(&console.parameter("owner")) {
+            let mut owned = catalog::owned(&console.site.node, &owner.to_string()).await?;
+            owned.reverse();
+            let (shown, pages) = paged(&console, "page", &owned, ROWS);
+            let hashes: Vec<_> = shown.iter().map(|OwnedFile(hash, ..)| hash.clone()).collect();
+            let files = file_list(&console, &hashes, "No files.").await?;
+            let people = console.queries().people(vec![owner]).await?;
+            let body = html! { p { "Uploaded by " (people.link(owner)) ", the newest first." } div.card #page { (files) (pages) } };
+            return console.page("Files", "Files", body).await;
+        }
+        if !console.parameter("after").is_empty() {
+            return all_files(&console).await;
         }
 
-        // A notice about the reports in private rooms that this operator cannot read, if there are any.
+        let mut usage = catalog::usage(&console.site.node).await?;
+        usage.latest.reverse();
+        let mut reported = console.queries().reports().await?;
+        reported.retain(|reported| reported.file.is_some());
         let private = private_reports(&console).await?;
-        let no_reports = if private.is_some() {
-            "No other reports are open."
-        } else {
-            "No reports are open."
-        };
-
-        let all = || reported.iter().chain(&latest);
-        let reporters = all().flat_map(|shown| shown.reports.iter().take(LISTED).map(|report| report.by));
-        let people = console
-            .queries()
-            .people(all().flat_map(FileRow::owners).chain(reporters).collect())
-            .await?;
-
-        let items =
-            |files: &[FileRow], none| list(files.iter().map(|shown| shown.item(&console, &people)), none);
         let body = html! {
             section.card {
                 p { b { (bytes(usage.bytes)) } @if let Some(most) = self.options.total_bytes { " of " (bytes(most)) } " in " (counted(usage.files, "file")) "." }
@@ -149,97 +95,51 @@ impl Media {
             }
             h2 { "Reported" }
             @if let Some(notice) = &private { (notice) }
-            div.card { (items(&reported, no_reports)) }
-            h2 { "Latest" }
-            div.card { (items(&latest, "No files yet.")) }
+            (cards(&console, &reported[..reported.len().min(REPORTED_MAX)]).await?)
+            @if reported.len() > REPORTED_MAX { p { a href="/admin/reports" { "All reports" } } }
+            @if reported.is_empty() { p.card.none { @if private.is_some() { "No other reports are open." } @else { "No reports are open." } } }
+            div.row.heading {
+                h2 { "Latest" }
+                @if usage.files > usage.latest.len() as u64 { a href="/admin/files?after=0" { "All " (counted(usage.files, "file")) } }
+            }
+            div.card { (file_list(&console, &usage.latest, "No files yet.").await?) }
         };
         console.page("Files", "Files", body).await
     }
 }
 
-/// The visible files with open reports. Those with the most reporters come first.
-async fn reported(console: &Console) -> Result<Vec<FileRow>, Failed> {
-    let mut by_file = BTreeMap::<String, Vec<Report>>::new();
-    let note = |report: Event| {
-        let id = report.id();
-        let by = report.pubkey();
-        // A dismissal is stored as a decision to allow the report's event. So a report is open while no operator has
-        // decided about it.
-        for (hash, reason) in reported_files(&report)
-            .into_iter()
-            .filter(|_| console.settings.stored.allows(Target::Event(id)).is_none())
-        {
-            let text = format!("{reason} {}", excerpt(&report.content(), 300));
-            by_file.entry(hash).or_default().push(Report { id, by, text });
+/// A page of all files in the order of their hashes, which needs no more reads than it has rows.
+async fn all_files(console: &Console) -> Page {
+    let after = parse_hash(&console.parameter("after")).unwrap_or_default();
+    let mut records = Records::new(&*console.site.node.store, FILES).after(&after);
+    let mut hashes = Vec::new();
+    while hashes.len() <= ROWS
+        && let Some(page) = records.next().await?
+    {
+        hashes.extend(
+            page.iter()
+                .filter_map(|(name, _)| Some(name.strip_prefix(FILES)?.to_owned())),
+        );
+    }
+
+    let body = html! {
+        p.small { "In the order of their hashes. To find one file, paste its URL into Find." }
+        div.card {
+            (file_list(console, &hashes[..hashes.len().min(ROWS)], "No more files.").await?)
+            @if hashes.len() > ROWS { div.bar { a href=(console.with("after", &hashes[ROWS - 1])) { "Next" } } }
         }
     };
-    // Only the newest `REPORTS` reports are read.
-    console
-        .queries()
-        .each(Filter::default().kinds([REPORT]).limit(REPORTS), note)
-        .await?;
-
-    let mut by_file = Vec::from_iter(by_file);
-    by_file.sort_by_cached_key(|(_, reports)| {
-        Reverse(
-            reports
-                .iter()
-                .map(|report| report.by)
-                .collect::<std::collections::HashSet<_>>()
-                .len(),
-        )
-    });
-
-    let mut shown = Vec::new();
-    for (hash, reports) in by_file {
-        let file = catalog::file(&console.site.node, &hash)
-            .await?
-            .filter(|file| !is_hidden(&console.settings, &hash, file));
-        shown.extend(file.map(|file| FileRow { hash, file, reports }));
-        if shown.len() == REPORTED_MAX {
-            break;
-        }
-    }
-    Ok(shown)
+    console.page("Files", "All files", body).await
 }
 
-impl FileRow {
-    fn owners(&self) -> impl Iterator<Item = PublicKey> {
-        self.file
-            .owners
-            .keys()
-            .filter_map(|owner| PublicKey::from_hex(owner))
-            .take(LISTED)
+async fn file_list(console: &Console, hashes: &[String], none: &str) -> Result<Markup, Failed> {
+    let hashes: Vec<_> = hashes.iter().filter_map(|hash| EventId::from_hex(hash)).collect();
+    let mut found = Vec::new();
+    for hash in hashes {
+        found.extend(console.site.node.describe_file(hash).await?);
     }
 
-    /// Renders the file with its reports, and the buttons that this operator may use. `console.may` with an empty entry
-    /// asks whether the operator may ban or allow events in general.
-    fn item(&self, console: &Console, people: &People) -> Markup {
-        let Self { hash, file, reports } = self;
-        let is_hidden = is_hidden(&console.settings, hash, file);
-        // A dismissal allows each report's own event. One form can make at most `TOGETHER` changes. `confirmed` skips
-        // the page that asks for confirmation.
-        let dismissal = html! {
-            @for report in reports.iter().take(TOGETHER) { (hidden("entry", &report.id.to_string())) }
-            (hidden("reason", DISMISSED)) (hidden("confirmed", "yes"))
-            button { "Dismiss" }
-        };
-
-        html! {
-            div.row {
-                span {
-                    a href={ "/admin/files/" (hash) } { (excerpt(hash, 12)) } " " (foreign(&file.media_type)) ", " (bytes(file.size)) ", by "
-                    @for owner in self.owners() { (people.link(owner)) " " }
-                    @if is_hidden { span.badge.warn { "hidden" } }
-                }
-                span.small { (ago(console.now - file.owners.values().min().copied().unwrap_or_default())) }
-            }
-            @for report in reports.iter().take(LISTED) { p { (people.link(report.by)) " " (foreign(&report.text)) } }
-            @if reports.len() > LISTED { p.small { "and " (counted((reports.len() - LISTED) as u64, "more report")) } }
-            div.bar {
-                @if !is_hidden && console.may(Subject::Event, "", Value::Denied) { (decide(Subject::Event, hash, "deny", "Remove the file")) }
-                @if !reports.is_empty() && console.may(Subject::Event, "", Value::Allowed) { (form(Subject::Event, "allow", &dismissal)) }
-            }
-        }
-    }
+    let people = console.queries().people(files::people_in(&found)).await?;
+    let item = |file| html! { (files::item(console, &people, file)) (files::remove_button(console, file)) };
+    Ok(list(found.iter().map(item), none))
 }

@@ -15,13 +15,15 @@ use std::collections::HashSet;
 
 use esker_db_api::BoxFuture;
 use esker_events_api::Error;
+use esker_nostr::{EventId, PublicKey};
 
 use super::{
     catalog::{self, ALL, File, Records, UNREFERENCED, USAGE},
+    download::is_hidden,
     recovery,
 };
 use crate::{
-    node::{Copier, Item, Node, Part, Restore, Transfer, Vanished, Work},
+    node::{Copier, FileFacts, Item, Node, Part, Restore, Transfer, Vanished, Work},
     services::ServiceError,
     settings::Target,
 };
@@ -54,6 +56,28 @@ impl Part for Files {
     /// Counts the files that a ban of this author or event would hide.
     fn count_files<'n>(&'n self, node: &'n Node, target: Target) -> BoxFuture<'n, Result<u64, Error>> {
         Box::pin(catalog::count(node, target))
+    }
+
+    fn describe_file<'n>(
+        &'n self,
+        node: &'n Node,
+        hash: EventId,
+    ) -> BoxFuture<'n, Result<Option<FileFacts>, Error>> {
+        Box::pin(async move {
+            let name = hash.to_string();
+            Ok(catalog::file(node, &name).await?.map(|file| FileFacts {
+                hash,
+                is_hidden: is_hidden(&node.settings(), &name, &file),
+                owners: file
+                    .owners
+                    .keys()
+                    .filter_map(|owner| PublicKey::from_hex(owner))
+                    .collect(),
+                uploaded_at: file.owners.values().min().copied().unwrap_or_default(),
+                size: file.size,
+                media_type: file.media_type,
+            }))
+        })
     }
 
     /// Removes each vanished author as an owner of the files that they uploaded up to the time of their request. A file

@@ -294,7 +294,7 @@ async fn report(site: &Site, request: &Parts, body: Body) -> Result<Response, Fi
         .map_err(|_| wrong(format!("a report has at most {REPORT_MAX} bytes")))?;
     let event = Event::parse(&json).map_err(|error| wrong(format!("the report is invalid: {error}")))?;
 
-    if event.kind() != REPORT || super::page::reported_files(&event).is_empty() {
+    if event.kind() != REPORT || !crate::tags::values(&event, "x").any(|hash| parse_hash(hash).is_some()) {
         return Err(wrong(format!(
             "a report is an event of kind {REPORT} with the files' hashes in `x` tags"
         )));

@@ -17,7 +17,7 @@ use crate::{
         Panel,
         console::{
             forms::list,
-            work::{badge, item},
+            work::{badge, item, restart_button},
         },
     },
     services::status::{Health, Status as ServiceStatus},
@@ -31,11 +31,10 @@ impl Panel for MirrorPanel {
     /// one for each mirror. This removes those, and leaves the rest for the next panel.
     fn card(&self, statuses: &mut Vec<ServiceStatus>, _: &Inspection, _: &Controls) -> Markup {
         let mirror = |status: ServiceStatus| {
-            item(
-                status.name.trim_start_matches("mirror "),
-                &badge(status.health),
-                &status.text,
-            )
+            html! {
+                (item(status.name.trim_start_matches("mirror "), &badge(status.health), &status.text))
+                @if matches!(status.health, Health::Failing | Health::Lagging) { (restart_button(&status.name)) }
+            }
         };
         let mirrors = list(
             statuses.drain(..self.0.len()).map(mirror),

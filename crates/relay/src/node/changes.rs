@@ -308,7 +308,7 @@ impl Node {
     }
 
     /// As `find`, for several ids.
-    async fn find_all(
+    pub(super) async fn find_all(
         &self,
         mut ids: Vec<EventId>,
     ) -> Result<HashMap<EventId, Event>, esker_events_api::Error> {
@@ -365,18 +365,25 @@ impl Node {
         changes: Vec<Change>,
         others: Vec<Record>,
     ) -> Result<i64, ChangeError> {
+        let records = self.checked_records(by, changes).await?;
+        self.store_action([records, others].concat()).await
+    }
+
+    /// Checks all of these changes, of which there must be at least one, and returns their records.
+    pub(super) async fn checked_records(
+        &self,
+        by: Operator,
+        changes: Vec<Change>,
+    ) -> Result<Vec<Record>, ChangeError> {
+        if changes.is_empty() {
+            return Err(ChangeError::Invalid("nothing is selected".into()));
+        }
         let checked = self.check_each(by, changes).await?;
         let at = self.clock.now();
         let records = checked
             .into_iter()
             .map(|change| change.map(|change| Record::Change { change, by, at }));
-        match records
-            .collect::<Result<Vec<_>, _>>()
-            .map_err(ChangeError::Invalid)?
-        {
-            records if records.is_empty() => Err(ChangeError::Invalid("nothing is selected".into())),
-            records => self.store_action([records, others].concat()).await,
-        }
+        records.collect::<Result<_, _>>().map_err(ChangeError::Invalid)
     }
 
     /// True if a change of the settings may change one of the relay's *lists*: the signed events in which it publishes
@@ -437,6 +444,7 @@ impl Node {
                 .history
                 .undoable(*number)
                 .map_err(ChangeError::Invalid)?;
+            let made = settings.stored.history.reversed_by_undo(made);
             if made.has_lapsed(at) {
                 return Err(ChangeError::Invalid(format!(
                     "change {number} removed a membership whose time is over; add the member again instead"

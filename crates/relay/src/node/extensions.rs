@@ -28,6 +28,20 @@ use crate::{
     settings::{Annex, Call, Change, Operator, Record, Settings, Subject, Target},
 };
 
+/// What operators see of an uploaded file. It is banned like an event, with its hash as the id.
+#[derive(Debug, Clone)]
+pub(crate) struct FileFacts {
+    pub(crate) hash: EventId,
+    pub(crate) media_type: String,
+    pub(crate) size: u64,
+    /// The keys that have uploaded it.
+    pub(crate) owners: Vec<PublicKey>,
+    /// The time of its first upload.
+    pub(crate) uploaded_at: i64,
+    /// True if it is banned, or all its owners are.
+    pub(crate) is_hidden: bool,
+}
+
 /// The features of a node.
 #[derive(Clone)]
 pub(crate) struct Extensions {
@@ -126,6 +140,15 @@ pub(crate) trait Part: Any + Send + Sync {
         _target: Target,
     ) -> BoxFuture<'n, Result<u64, esker_events_api::Error>> {
         Box::pin(async { Ok(0) })
+    }
+
+    /// Describes the uploaded file with this hash, if the part has it.
+    fn describe_file<'n>(
+        &'n self,
+        _node: &'n Node,
+        _hash: EventId,
+    ) -> BoxFuture<'n, Result<Option<FileFacts>, esker_events_api::Error>> {
+        Box::pin(async { Ok(None) })
     }
 
     /// Its lines of the health report (RELAY-107).
@@ -290,6 +313,19 @@ impl Node {
             files += part.count_files(self, target).await?;
         }
         Ok(files)
+    }
+
+    /// Describes the uploaded file with this hash, even a hidden one.
+    pub(crate) async fn describe_file(
+        &self,
+        hash: EventId,
+    ) -> Result<Option<FileFacts>, esker_events_api::Error> {
+        for part in &self.extensions.parts {
+            if let Some(file) = part.describe_file(self, hash).await? {
+                return Ok(Some(file));
+            }
+        }
+        Ok(None)
     }
 
     /// The keys that these requests make vanish from this relay.

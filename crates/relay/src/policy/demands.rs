@@ -3,10 +3,10 @@
 use esker_nostr::EventFields;
 
 use super::{Answer, OfferedEvent, Policy, Stage};
-use crate::{counters::Refusal, reason::PrefixedReason, text::has_word};
+use crate::{counters::Refusal, reason::PrefixedReason, settings::shown_text, text::has_word};
 
-/// Refuses events whose content contains any of these words. Only whole words match: there must be no letter
-/// or digit directly before or after the match. In scripts without spaces, such as Chinese, a word matches
+/// Refuses events whose content, title or profile contains any of these words, except for reports. Only whole words
+/// match: there must be no letter or digit directly before or after the match. In scripts without spaces, such as Chinese, a word matches
 /// anywhere.
 #[derive(Debug)]
 pub struct NoWords(Vec<String>);
@@ -24,7 +24,7 @@ impl Policy for NoWords {
     }
 
     fn check(&self, offered: &OfferedEvent<'_>) -> Answer {
-        let content = offered.event.content().to_lowercase();
+        let content = shown_text(offered.event);
         match self.0.iter().find(|word| has_word(&content, word)) {
             Some(word) => Answer::refuse(Refusal::DeniedWord, PrefixedReason::denied_word(word)),
             None => Answer::ACCEPT,

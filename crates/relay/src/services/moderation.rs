@@ -167,7 +167,7 @@ impl Moderation<'_> {
         node.read_changes().await?;
         while let Some((change, effect)) = first_pending(&node.settings()) {
             let record = match self.carry_out(effect).await? {
-                Some(events) => done(node, change, events),
+                Some(events) => done_with_files(node, change, effect, events).await,
                 None => self.deferral(change, effect).await?,
             };
             // Restoring or deleting events may have freed space for the deferred changes.
@@ -224,11 +224,9 @@ impl Moderation<'_> {
         let settings = node.snapshot();
         let mut records = Vec::new();
         for (&change, &effect) in &settings.stored.deferred {
-            records.extend(
-                self.carry_out(effect)
-                    .await?
-                    .map(|events| done(node, change, events)),
-            );
+            if let Some(events) = self.carry_out(effect).await? {
+                records.push(done_with_files(node, change, effect, events).await);
+            }
         }
 
         if !records.is_empty() {
@@ -475,7 +473,35 @@ struct ReleaseCounts {
 /// Returns the record that marks a change as carried out.
 fn done(node: &Node, change: i64, events: u64) -> Record {
     let at = node.clock.now();
-    Record::Done { change, events, at }
+    Record::Done {
+        change,
+        events,
+        files: 0,
+        at,
+    }
+}
+
+/// Like [`done`], with the number of uploaded files that the change has reached, for the history.
+async fn done_with_files(node: &Node, change: i64, effect: Effect, events: u64) -> Record {
+    let settings = node.snapshot();
+    let history = &settings.stored.history;
+    let files = match (effect, history.get(change)) {
+        // The files of a purged ban may be gone by now.
+        (Effect::Purge(case), _) => history.get(case).map_or(0, |ban| ban.files),
+        // A damaged record of a file must not hold up the bans.
+        (_, Some(made)) => node.count_files(&made.change).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot count the files of change {change}");
+            0
+        }),
+        (_, None) => 0,
+    };
+    let at = node.clock.now();
+    Record::Done {
+        change,
+        events,
+        files,
+        at,
+    }
 }
 
 /// Returns the banned author or event of a case.

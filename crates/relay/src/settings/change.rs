@@ -214,7 +214,11 @@ impl Change {
                 match entry {
                     WRITERS | READERS if is_choice => {}
                     WRITERS | READERS => return Err(format!("`{entry}` must be `{ALL}` or `{ALLOWED}`")),
-                    _ if TEXTS.contains(&entry) => {}
+                    _ if TEXTS.contains(&entry) => {
+                        self.value
+                            .as_ref()
+                            .map_or(Ok(()), |value| check_text(entry, value.text()))?;
+                    }
                     _ => return Err(format!("the relay has no setting named `{entry}`")),
                 }
                 entry.to_owned()
@@ -244,6 +248,21 @@ impl Change {
             ));
         }
         Ok(self)
+    }
+}
+
+/// Checks a value for one of the [`TEXTS`], which clients show (RELAY-261).
+fn check_text(entry: &str, text: &str) -> Result<(), String> {
+    let is_url = ["https://", "http://", "data:image/"].iter().any(|scheme| {
+        let rest = text.strip_prefix(scheme);
+        rest.is_some_and(|rest| !rest.is_empty() && !rest.contains(char::is_whitespace))
+    });
+    match entry {
+        "name" if text.trim().is_empty() => Err("the relay's name must not be empty".into()),
+        "icon" if !text.is_empty() && !is_url => {
+            Err("the icon must be a URL such as https://example.com/icon.png, or empty".into())
+        }
+        _ => Ok(()),
     }
 }
 

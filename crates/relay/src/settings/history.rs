@@ -55,6 +55,8 @@ pub(crate) struct HistoryEntry {
     pub(crate) effect: Option<Effect>,
     /// The number of events that the effect has changed, once it is carried out.
     pub(crate) events: Option<u64>,
+    /// The number of uploaded files that the effect has changed, once it is carried out.
+    pub(crate) files: u64,
 }
 
 impl HistoryEntry {
@@ -72,11 +74,17 @@ impl HistoryEntry {
             at,
             effect: None,
             events: None,
+            files: 0,
         }
     }
 
+    /// True if this change has banned an entry that was banned already.
+    fn repeats_ban(&self) -> bool {
+        self.change.denies() && matches!(self.before, Some(Value::Denied(_)))
+    }
+
     /// Returns the changes that undo this one: they restore the entry's earlier value, and the rights of a deleted
-    /// role.
+    /// role. The undo of a ban never leaves it in force.
     pub(crate) fn undoing(&self) -> Vec<Change> {
         let Change { subject, entry, .. } = &self.change;
         // A right is given by allowing it. The string is the reason, which stays empty.
@@ -85,7 +93,8 @@ impl HistoryEntry {
             .dropped
             .iter()
             .map(|right| Change::new(Subject::Right, right, Some(given.clone())));
-        [Change::new(*subject, entry, self.before.clone())]
+        let before = self.before.clone().filter(|_| !self.repeats_ban());
+        [Change::new(*subject, entry, before)]
             .into_iter()
             .chain(rights)
             .collect()
@@ -112,7 +121,9 @@ impl HistoryEntry {
             (_, Some(Value::Denied(_)), _) => "banned",
             (_, Some(Value::Text(_)), _) => "set",
             (_, None, Some(Value::Denied(_))) => "lifted the ban on",
-            (_, None, _) => "cleared the decision on",
+            (Subject::Author, None, Some(Value::Allowed(_))) => "ended the membership of",
+            (_, None, Some(Value::Allowed(_))) => "stopped allowing",
+            (_, None, _) => "reset",
         }
     }
 }
@@ -247,6 +258,17 @@ impl History {
     pub(crate) fn latest(&self, subject: Subject, entry: &str) -> Option<&HistoryEntry> {
         let entries = self.latest[subject as usize].get(holder_of(entry))?;
         self.get(entries.iter().find(|(known, _)| **known == *entry)?.1)
+    }
+
+    /// Returns the change that an undo of `made` reverses. For a repeated ban, that is the first of those bans
+    /// (RELAY-260).
+    pub(crate) fn reversed_by_undo<'h>(&'h self, mut made: &'h HistoryEntry) -> &'h HistoryEntry {
+        while made.repeats_ban()
+            && let Some(previous) = made.previous.and_then(|number| self.get(number))
+        {
+            made = previous;
+        }
+        made
     }
 
     /// The change with a number, if it can be undone. The error says why it cannot.

@@ -35,6 +35,8 @@ pub(crate) enum Record {
         change: i64,
         events: u64,
         #[serde(default)]
+        files: u64,
+        #[serde(default)]
         at: i64,
     },
     /// The store has no space to move the events of this change. Meanwhile, the relay hides banned events

@@ -147,7 +147,17 @@ impl Stored {
             Record::Change { change, by, at } => self.change(HistoryEntry::new(number, change, by, at)),
             // The latest `changes` changes were one action.
             Record::Together { changes } => self.history.join(changes),
-            Record::Done { change, events, at } => self.done(change, events, at),
+            Record::Done {
+                change,
+                events,
+                files,
+                at,
+            } => {
+                if let Some(made) = self.history.get_mut(change).filter(|_| files > 0) {
+                    made.files = files;
+                }
+                self.done(change, events, at);
+            }
             Record::Deferred { change, events } => {
                 // The effect moves from `pending` to `deferred`. A change that is not pending is an earlier ban, which
                 // has found more events to hide.
@@ -439,8 +449,32 @@ impl Stored {
     /// Returns the changes of an action that are still in effect, because their entries differ from before.
     pub(crate) fn not_undone(&self, action: i64) -> Vec<&HistoryEntry> {
         let mut made = self.history.action(action);
-        made.retain(|made| self.get(made.change.subject, &made.change.entry) != made.before.as_ref());
+        made.retain(|made| !self.is_undone(made));
         made
+    }
+
+    /// True if a change's entry has the value that its undo would give it.
+    pub(crate) fn is_undone(&self, made: &HistoryEntry) -> bool {
+        let undoing = &self.history.reversed_by_undo(made).undoing()[0];
+        self.get(undoing.subject, &undoing.entry) == undoing.value.as_ref()
+    }
+
+    /// True if a checked change asks for what is in force already. Another reason for a ban or a membership makes no
+    /// difference (RELAY-260).
+    pub(crate) fn is_in_force(&self, change: &Change) -> bool {
+        match (
+            self.get(change.subject, &change.entry),
+            &change.value,
+            Target::of(change),
+        ) {
+            (Some(Value::Allowed(_)), Some(Value::Allowed(_)), Some(Target::Author(key))) => {
+                self.terms.until(&key).is_none()
+            }
+            // The reason of an allowed event has the dismissals of a report.
+            (Some(Value::Denied(_)), Some(Value::Denied(_)), _)
+            | (Some(Value::Allowed(_)), Some(Value::Allowed(_)), None) => true,
+            (current, wanted, _) => current == wanted.as_ref(),
+        }
     }
 
     /// The setting of an entry.

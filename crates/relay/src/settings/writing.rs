@@ -188,7 +188,7 @@ impl Settings {
         Err((Refusal::DeniedKind, PrefixedReason::blocked(detail)))
     }
 
-    /// Refuses an event whose content has a word that an operator or the configuration denies.
+    /// Refuses an event whose text has a word that an operator or the configuration denies.
     fn check_words(&self, event: &Event) -> Result<(), Refused> {
         let configured = &self.rules.denied_words;
         let stored = &self.stored.words;
@@ -196,7 +196,7 @@ impl Settings {
             return Ok(());
         }
 
-        let content = event.content().to_lowercase();
+        let content = super::shown_text(event);
         let occurs = |word: &&String| text::has_word(&content, word);
         // A configured word is in force only if no operator has decided about it.
         let is_in_force = |word: &&String| self.stored.get(Subject::Word, word).is_none();

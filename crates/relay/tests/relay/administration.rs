@@ -346,19 +346,21 @@ async fn relay_10_whoever_can_read_the_store_can_sign_in() {
     // The relay has made its key.
     relay.connect().await;
     let path = sign_in_path(&coordination, Clock::manual(NOW)).await.unwrap();
-    let (head, _) = send(&relay, &format!("GET {path} HTTP/1.1"), "").await;
+    let (head, _) = send(&relay, &format!("POST {path} HTTP/1.1"), "").await;
     let admin = format!("GET /admin HTTP/1.1\r\n{}", cookie(&head));
     assert!(send(&relay, &admin, "").await.0.starts_with("HTTP/1.1 200 "));
     // It is good for once.
-    let again = send(&relay, &format!("GET {path} HTTP/1.1"), "").await;
+    let again = send(&relay, &format!("POST {path} HTTP/1.1"), "").await;
     assert!(again.0.starts_with("HTTP/1.1 403 "), "{}", again.0);
     let old = sign_in_path(&coordination, Clock::manual(NOW - 601))
         .await
         .unwrap();
     let forged = format!("{}x", &path[..path.len() - 1]);
     for path in [old, forged, "/admin/session".to_owned()] {
-        let (head, _) = send(&relay, &format!("GET {path} HTTP/1.1"), "").await;
-        assert!(head.starts_with("HTTP/1.1 403 "), "{path}: {head}");
+        for method in ["GET", "POST"] {
+            let (head, _) = send(&relay, &format!("{method} {path} HTTP/1.1"), "").await;
+            assert!(head.starts_with("HTTP/1.1 403 "), "{path}: {head}");
+        }
     }
 }
 

@@ -15,11 +15,11 @@ use std::collections::BTreeMap;
 
 use crate::backup::restore::{RestoreMode, RestoreReport};
 use esker_coord::engine::with_sources;
-use esker_relay::internal::{AccessRule, Carried, LaterGrants, Merged, Subject};
+use esker_relay::internal::{AccessRule, Carried, LaterGrants, Merged, Subject, events_and_files};
 use serde_json::{Value, json};
 
 use crate::{
-    administration::{contents, events, shown},
+    administration::{events, shown},
     config::Config,
     exit::Exit,
     output::{self, printable},
@@ -157,7 +157,10 @@ pub(super) fn print_merge(
         if mode.is_dry_run {
             output::line(dry_run_heading(config))?;
         }
-        output::line(format_args!("brought back {}", contents(merged.merged, files)))?;
+        output::line(format_args!(
+            "brought back {}",
+            events_and_files(merged.merged, files)
+        ))?;
         omission_lines(merged).into_iter().try_for_each(output::line)?;
         state_lines(&merged.state, "also left out:")
             .into_iter()

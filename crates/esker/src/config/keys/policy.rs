@@ -54,7 +54,7 @@ section! {
         #[serde(deserialize_with = "fields::kinds")]
         denied_kinds: Vec<u16> = list("", checks::kinds).reloaded();
 
-        /// Words and phrases, none with a comma. An event is refused if its content contains any of them.
+        /// Words and phrases, none with a comma. An event is refused if its content, title or profile contains any of them. Reports are exempt.
         #[serde(deserialize_with = "fields::phrases")]
         denied_words: Vec<String> = list("", checks::any).reloaded();
 

@@ -86,6 +86,14 @@ impl Invite {
     }
 }
 
+/// Returns the code in an invite's link. Any other text is taken as the code itself.
+pub(super) fn code_in(text: &str) -> String {
+    let text = text.trim();
+    let query = text.split_once("/join?").map(|(_, query)| query);
+    let code = query.and_then(|query| form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == "c"));
+    code.map_or_else(|| text.to_owned(), |(_, code)| code.into_owned())
+}
+
 /// A record of the settings' stream that is about invites, or about the style of a role.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -297,6 +305,7 @@ impl<'s> Invites<'s> {
     pub(crate) fn join(self, key: PublicKey, code: &str, now: i64) -> MembershipDecision {
         let invite = self
             .get(code.trim())
+            .or_else(|| self.get(&code_in(code)))
             .filter(|invite| self.check_inviter(invite).is_ok());
         // `until` is the end of the key's present membership, if it has one. `earlier_use` is `Some` if the key has
         // used this code before, and holds the end of the membership that it got then.
@@ -308,6 +317,13 @@ impl<'s> Invites<'s> {
         let renews = until.is_some()
             && earlier_use.is_none()
             && invite.is_some_and(|invite| invite.lapse(now).is_none());
+        if self.0.is_member(&key)
+            && until.is_none()
+            && let Some(invite) = invite.filter(|invite| earlier_use.is_none() && invite.lapse(now).is_none())
+            && let Some(decision) = self.promote(key, invite, now)
+        {
+            return decision;
+        }
         // Any other member is told that they are a member already. The exception is a member with an end date who sends
         // an unknown code: that is a failed renewal, and ends as `Unknown` below.
         if self.0.is_member(&key) && !renews && (until.is_none() || code.is_empty() || invite.is_some()) {
@@ -386,6 +402,38 @@ impl<'s> Invites<'s> {
             );
         }
         MembershipDecision::Accepted(PrefixedReason::info("welcome"), records)
+    }
+
+    /// Decides about an unused, valid invite of a member without an end date. Returns `None` unless the invite gives a
+    /// role that the member lacks (RELAY-269).
+    fn promote(self, key: PublicKey, invite: &Invite, now: i64) -> Option<MembershipDecision> {
+        let role = invite
+            .role
+            .as_deref()
+            .filter(|role| self.0.roles_of(key).all(|own| own != *role))?;
+        // A role ends only with its membership, so this member would keep it forever.
+        if invite.member_secs.is_some() {
+            return Some(MembershipDecision::Refused(PrefixedReason::restricted(
+                "this invite code gives its role for a limited time, but your membership has no end; ask an admin for the role",
+            )));
+        }
+
+        let claimed = InviteRecord::ClaimedBy {
+            code: invite.code.clone(),
+            key: key.to_string(),
+            until: None,
+        };
+        let grant = Record::Change {
+            change: Change::new(
+                Subject::Right,
+                format!("{key} {role}"),
+                Some(Value::Allowed(String::new())),
+            ),
+            by: invite.by,
+            at: now,
+        };
+        let message = PrefixedReason::info(&format!("you now have the role {role}"));
+        Some(MembershipDecision::Accepted(message, vec![claimed.into(), grant]))
     }
 
     /// Decides about a request to leave.

@@ -7,6 +7,7 @@
 use std::cmp::Reverse;
 
 use axum::body::Bytes;
+use esker_dashboard::internal::Notice;
 use hyper::StatusCode;
 use maud::{Markup, html};
 
@@ -69,6 +70,11 @@ pub(crate) async fn page(console: Console) -> Page {
         return console.page("Invites", "Delete this invite?", body).await;
     }
 
+    let none = match (console.is_admin(), settings.may_invite(console.by)) {
+        (true, _) => "No invites yet.",
+        (false, true) => "You have made no invites. Only admins see those of others.",
+        (false, false) => "Your role cannot make or see invites. An admin can grant you createclaim.",
+    };
     let deletable = |invite: &&Invite| {
         html! { (item(&console, &people, invite)) a.small href=(console.with("delete", &invite.code)) { "Delete…" } }
     };
@@ -80,7 +86,7 @@ pub(crate) async fn page(console: Console) -> Page {
         @if !settings.limits_writers() && !settings.limits_readers() {
             p.small { "Everybody may write and read here, so an invite only puts a person on the list of members." }
         }
-        div.card #page { (list(shown.iter().map(deletable), "No invites yet.")) (pages) }
+        div.card #page { (list(shown.iter().map(deletable), none)) (pages) }
     };
     console.page("Invites", "Invites", body).await
 }
@@ -114,6 +120,8 @@ fn new_form(console: &Console) -> Markup {
     };
     html! {
         form.card.line method="post" action="/admin/invites" {
+            // The code is drawn in advance, so that sending the form again makes no second invite.
+            (hidden("code", &Invite::new(None, console.by).code))
             (labelled("People", &html! { input type="number" name="uses" min="1" max="1000000" value="1" placeholder="No limit"; }))
             (labelled("Link expires", &days("expires", &[("In 7 days", 7), ("In 1 day", 1), ("In 30 days", 30), ("Never", 0)])))
             (labelled("Membership lasts", &days("membership", &[("Forever", 0), ("30 days", 30), ("1 year", 365)])))
@@ -136,7 +144,15 @@ pub(crate) async fn change(console: Console, form: Bytes) -> Page {
             .await;
     }
 
-    // `next` is the page to which the browser is redirected after a success.
+    let _acting = console.site.acting.lock().await;
+    node.read_changes().await?;
+    let exists = |code: &str| {
+        Invites(&node.settings())
+            .of(console.by)
+            .any(|invite| invite.code == code)
+    };
+
+    // `next` is the redirect after a success.
     let (changed, next) = if deleted.is_empty() {
         // An empty field and 0 both mean no limit. `expires` and `membership` are in days.
         let numbers = ["uses", "expires", "membership"].map(|name| match field(&form, name).trim() {
@@ -157,19 +173,31 @@ pub(crate) async fn change(console: Console, form: Bytes) -> Page {
             expires: expires.map(|days| console.now + seconds(days)),
             member_secs: membership.map(seconds),
             role: Some(field(&form, "role")).filter(|role| !role.is_empty()),
-            ..Invite::new(None, console.by)
+            ..Invite::new(
+                Some(field(&form, "code")).filter(|code| !code.is_empty()),
+                console.by,
+            )
         };
-        let next = format!("/admin/invites?new={}", invite.code);
-        (super::invite(node, invite).await, next)
+        let code: String = form_urlencoded::byte_serialize(invite.code.as_bytes()).collect();
+        let next = format!("/admin/invites?new={code}");
+        if exists(&invite.code) {
+            return Ok(Notice::unchanged("this invite was created already").redirect(&next));
+        }
+        (super::invite(node, invite).await, see(&next))
+    } else if !exists(&deleted) {
+        return Ok(
+            Notice::unchanged("you have no such invite, or it was deleted already")
+                .redirect("/admin/invites"),
+        );
     } else {
         (
             super::uninvite(node, console.by, &deleted).await,
-            "/admin/invites".to_owned(),
+            Notice::done("Deleted the invite.").redirect("/admin/invites"),
         )
     };
 
     match changed {
-        Ok(()) => Ok(see(&next)),
+        Ok(()) => Ok(next),
         Err(error) => failure(&console, &error).await,
     }
 }

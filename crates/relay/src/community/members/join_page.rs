@@ -13,6 +13,7 @@ use axum::{
 use hyper::HeaderMap;
 use maud::html;
 
+use super::invites::code_in;
 use crate::http::{
     Site,
     html::{self, copyable, field},
@@ -26,7 +27,7 @@ pub(crate) async fn page(
     headers: HeaderMap,
 ) -> Response {
     let settings = site.node.snapshot();
-    let code = field(query.unwrap_or_default().as_bytes(), "c");
+    let code = code_in(&field(query.unwrap_or_default().as_bytes(), "c"));
     let Some(url) = site
         .url(&headers)
         .filter(|_| settings.rules.has_members && !code.is_empty())

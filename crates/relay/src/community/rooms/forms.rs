@@ -1,4 +1,4 @@
-//! The forms with which the relay's admins revoke codes, and delete and adopt rooms (RELAY-114).
+//! The forms with which the relay's admins add and remove members, revoke codes, and delete and adopt rooms (RELAY-114).
 //!
 //! A *room* is what NIP-29 calls a group. A *code* is an invite to a room. To *adopt* is to make a room for stored
 //! events that name a room which does not exist.
@@ -14,16 +14,17 @@
 //! that somebody else wrote, isolated so that it cannot reorder the text around it.
 
 use axum::body::Bytes;
-use esker_nostr::{EventFields as _, Filter};
+use esker_dashboard::internal::Notice;
+use esker_nostr::{EventFields as _, Filter, PublicKey, text::is_direction_mark};
 use hyper::StatusCode;
 use maud::{Markup, html};
 
-use super::{Rooms, deletion, operator_actions};
+use super::{Rank, Rooms, deletion, operator_actions};
 use crate::{
     http::{
         console::{
-            actions::failure,
-            forms::{hidden, labelled, list, paged, see},
+            actions::{DONE_ALREADY, failure},
+            forms::{hidden, labelled, list, paged},
             frame::{Console, Failed, Page},
         },
         health::deadline,
@@ -45,6 +46,26 @@ pub(super) fn path(id: &str) -> String {
 /// A form that posts `fields` to `change`, with the name of its `action`.
 fn form(action: &str, fields: &Markup) -> Markup {
     html! { form.line method="post" action="/admin/rooms" { (hidden("action", action)) (fields) } }
+}
+
+/// The buttons beside a member of a room.
+pub(super) fn member_buttons(id: &str, key: PublicKey, rank: Rank) -> Markup {
+    let member = html! { (hidden("id", id)) (hidden("key", &key.to_string())) };
+    html! {
+        @if rank > Rank::Member { (form("add", &html! { (member) (hidden("role", "member")) button { "Take away the role" } })) }
+        (form("remove", &html! { (member) button.danger { "Remove" } }))
+    }
+}
+
+/// The form that adds a member to a room, or gives one a role.
+pub(super) fn new_member(id: &str) -> Markup {
+    let fields = html! {
+        (hidden("id", id))
+        (labelled("Public key", &html! { input name="key" required placeholder="npub1…"; }))
+        (labelled("Role", &html! { select name="role" { option value="" { "None" } option { "moderator" } option { "admin" } } }))
+        button { "Add to the room" }
+    };
+    form("add", &fields)
 }
 
 /// Renders the part of a room's page that has its codes, and the button that deletes it.
@@ -146,33 +167,105 @@ pub(crate) async fn change(console: Console, form: Bytes) -> Page {
             .await;
     }
 
-    let node = &console.site.node;
     let id = field(&form, "id");
-    // `next` is the page to which the browser is redirected after a success.
-    let (changed, next) = match &*field(&form, "action") {
+    let action = field(&form, "action");
+    let next = match &*action {
         "ask" => return confirmation_page(&console, &id, "delete").await,
         "ask-purge" => return confirmation_page(&console, &id, "purge").await,
-        "undelete" => (deletion::undelete(node, &id).await, path(&id)),
-        "purge" => (deletion::purge(node, &id).await, "/admin/rooms".to_owned()),
-        "revoke" => (
-            operator_actions::revoke(node, &id, &field(&form, "code")).await,
-            path(&id),
-        ),
-        // For a room that is already deleted, this frees its place.
-        "delete" => (
-            operator_actions::delete(node, &id).await,
-            "/admin/rooms".to_owned(),
-        ),
-        "adopt" => match author(field(&form, "admin").trim()) {
-            // `false` makes the room private.
-            Ok(admin) => (operator_actions::adopt(node, &id, admin, false).await, path(&id)),
-            Err(reason) => (Err(ChangeError::Invalid(reason)), String::new()),
-        },
-        _ => return console.refuse("the form names no action").await,
+        "delete" | "purge" => "/admin/rooms".to_owned(),
+        _ => path(&id),
     };
 
-    match changed {
-        Ok(()) => Ok(see(&next)),
+    let acting = console.site.acting.lock().await;
+    let acted = match &*action {
+        "add" | "remove" => change_member(&console, &id, action == "add", &form).await,
+        _ => change_room(&console, &id, &action, &form).await,
+    };
+    drop(acting);
+    match acted {
+        Ok(notice) => Ok(notice.redirect(&next)),
         Err(error) => failure(&console, &error).await,
     }
+}
+
+async fn change_member(console: &Console, id: &str, adds: bool, form: &[u8]) -> Result<Notice, ChangeError> {
+    let node = &console.site.node;
+    let key = author(field(form, "key").trim()).map_err(ChangeError::Invalid)?;
+    let name = console.queries().people(vec![key]).await?.name(key);
+    let name = name.replace(is_direction_mark, "");
+    if !adds {
+        return Ok(if operator_actions::remove_member(node, id, key).await? {
+            Notice::done(format!("Removed {name} from the room."))
+        } else {
+            Notice::unchanged(&format!("{name} has left the room already"))
+        });
+    }
+
+    let role = Some(field(form, "role")).filter(|role| !role.is_empty());
+    if !operator_actions::add_member(node, id, key, role.as_deref()).await? {
+        return Ok(Notice::unchanged(DONE_ALREADY));
+    }
+    let text = format!(
+        "{name} is now in the room as {}.",
+        role.as_deref().unwrap_or("member")
+    );
+    Ok(if console.settings.may_stay_in_rooms(&key) {
+        Notice::done(text)
+    } else {
+        Notice::partial(format!(
+            "{text} That counts only once they are a member of the relay."
+        ))
+    })
+}
+
+async fn change_room(console: &Console, id: &str, action: &str, form: &[u8]) -> Result<Notice, ChangeError> {
+    let node = &console.site.node;
+    node.part::<Rooms>().read(node).await?;
+    let room = node.part::<Rooms>().get(id);
+    let code = field(form, "code");
+    let admin = author(field(form, "admin").trim());
+
+    let is_repeat = room.as_ref().is_some_and(|room| match action {
+        "undelete" => !room.about.is_deleted,
+        "purge" => room.about.is_deleted && room.undoable_since().is_none(),
+        "delete" => room.about.is_deleted && room.about.has_freed_place,
+        "revoke" => room.invites.values().all(|known| *known != code),
+        "adopt" => {
+            room.about.adopted_at.is_some() && admin.as_ref().is_ok_and(|key| room.rank(key) == Rank::Admin)
+        }
+        _ => false,
+    });
+    if is_repeat {
+        return Ok(Notice::unchanged(DONE_ALREADY));
+    }
+
+    let (changed, text) = match action {
+        "undelete" => (
+            deletion::undelete(node, id).await,
+            "Brought back the room, with its members and events.",
+        ),
+        "purge" => (
+            deletion::purge(node, id).await,
+            "Purged the room. The relay removes its events.",
+        ),
+        "revoke" => (
+            operator_actions::revoke(node, id, &code).await,
+            "Revoked the code. Those who have used it stay members.",
+        ),
+        "delete" if room.is_some_and(|room| room.about.is_deleted) => (
+            operator_actions::delete(node, id).await,
+            "Freed the room's place.",
+        ),
+        "delete" => (
+            operator_actions::delete(node, id).await,
+            "Deleted the room. The relay removes its events.",
+        ),
+        // `false` makes the room private.
+        "adopt" => (
+            operator_actions::adopt(node, id, admin.map_err(ChangeError::Invalid)?, false).await,
+            "Adopted the room. Only its admin reads it so far.",
+        ),
+        _ => return Err(ChangeError::Invalid("the form names no action".into())),
+    };
+    changed.map(|()| Notice::done(text))
 }

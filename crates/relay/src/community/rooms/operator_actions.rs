@@ -16,17 +16,18 @@
 use std::sync::Arc;
 
 use esker_events_api::Error;
-use esker_nostr::{Event, Filter, PublicKey};
+use esker_nostr::{Event, Filter, PublicKey, hex};
 
 use super::{
-    Edit, Flag, Room, RoomDraft, Rooms, Standing, deletion, handler,
+    Edit, Flag, Rank, Room, RoomDraft, Rooms, Standing, deletion, handler,
     permissions::ID_BYTES,
-    room::{ADMIN, Description, Participant},
+    room::{ADMIN, Description, MODERATOR, Participant},
 };
 use crate::{
     community::lists::{Tags, tag},
     handlers::Handled,
-    kinds::{DELETE_EVENT, DELETE_ROOM},
+    identity::random,
+    kinds::{DELETE_EVENT, DELETE_ROOM, PUT_USER, REMOVE_USER},
     node::{ChangeError, Node, insert_own},
 };
 
@@ -64,13 +65,61 @@ async fn act_as_admin(node: &Node, id: &str, kind: u16, mut tags: Tags) -> Resul
     }
 }
 
-/// Returns the valid invites of a room, each with its code, the newest first.
-pub(crate) async fn invites(node: &Node, id: &str) -> Result<Vec<(String, Event)>, ChangeError> {
-    let room = room(node, id).await?;
-    if room.about.is_deleted {
-        return Err(invalid(NO_ROOM));
+/// Returns a room that is not deleted.
+pub(crate) async fn live_room(node: &Node, id: &str) -> Result<Arc<Room>, ChangeError> {
+    Some(room(node, id).await?)
+        .filter(|room| !room.about.is_deleted)
+        .ok_or_else(|| invalid(NO_ROOM))
+}
+
+/// Adds a member to a room, or changes a member's role. `role` is `member`, `moderator` or `admin`. Without it, a member
+/// keeps their role. Returns `false` if there was nothing to do (RELAY-267).
+pub(crate) async fn add_member(
+    node: &Node,
+    id: &str,
+    key: PublicKey,
+    role: Option<&str>,
+) -> Result<bool, ChangeError> {
+    let rank = live_room(node, id).await?.rank(&key);
+    let wanted = match role {
+        None => rank.max(Rank::Member),
+        Some("member") => Rank::Member,
+        Some(MODERATOR) => Rank::Moderator,
+        Some(ADMIN) => Rank::Admin,
+        Some(_) => {
+            return Err(invalid(
+                "a role in a room must be `member`, `moderator` or `admin`",
+            ));
+        }
+    };
+    if rank == wanted {
+        return Ok(false);
     }
 
+    let mut person = tag(["p", &key.to_string()]);
+    person.extend(role.filter(|_| wanted > Rank::Member).map(str::to_owned));
+    change_member(node, id, PUT_USER, person).await.map(|()| true)
+}
+
+/// Removes a member from a room. Returns `false` if the key is not a member (RELAY-267).
+pub(crate) async fn remove_member(node: &Node, id: &str, key: PublicKey) -> Result<bool, ChangeError> {
+    if live_room(node, id).await?.rank(&key) < Rank::Member {
+        return Ok(false);
+    }
+    change_member(node, id, REMOVE_USER, tag(["p", &key.to_string()]))
+        .await
+        .map(|()| true)
+}
+
+async fn change_member(node: &Node, id: &str, kind: u16, person: Vec<String>) -> Result<(), ChangeError> {
+    // Without a nonce, the same change within one second would be a duplicate event.
+    let nonce = tag(["nonce", &hex::encode(&random::<8>())]);
+    act_as_admin(node, id, kind, vec![person, nonce]).await
+}
+
+/// Returns the valid invites of a room, each with its code, the newest first.
+pub(crate) async fn invites(node: &Node, id: &str) -> Result<Vec<(String, Event)>, ChangeError> {
+    let room = live_room(node, id).await?;
     let filter = Filter::default().ids(room.invites.keys().copied());
     let stored = node.store.query([filter].into()).await?;
     let settings = node.settings();

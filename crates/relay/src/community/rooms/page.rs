@@ -8,7 +8,7 @@
 
 use std::cmp::Reverse;
 
-use esker_nostr::Filter;
+use esker_nostr::{Filter, text::is_direction_mark};
 use hyper::StatusCode;
 use maud::{Markup, html};
 
@@ -46,12 +46,18 @@ fn sees_members(console: &Console, room: &Room) -> bool {
     !room.is(Flag::Private) || is_inside(console, room)
 }
 
+/// The room's name, or its id if the name has nothing to read.
 fn name(id: &str, room: &Room) -> String {
-    excerpt(room.text("name").unwrap_or(id), 80)
+    let is_visible =
+        |letter: char| !letter.is_whitespace() && !letter.is_control() && !is_direction_mark(letter);
+    let name = room.text("name").filter(|name| name.contains(is_visible));
+    excerpt(name.unwrap_or(id).trim(), 80)
 }
 
 fn link(id: &str, room: &Room) -> Markup {
-    html! { a href=(forms::path(id)) { (foreign(&name(id, room))) } }
+    // Names need not be unique, so the id stands beside them.
+    let name = name(id, room);
+    html! { a href=(forms::path(id)) { b { (foreign(&name)) } @if name != id { " " code { (foreign(&excerpt(id, 80))) } } } }
 }
 
 /// The badges of a room's flags, and its number of members.
@@ -95,7 +101,7 @@ pub(crate) async fn page(console: Console) -> Page {
 
     let item = |(id, room): &(String, std::sync::Arc<Room>)| {
         html! {
-            div.row { b { (link(id, room)) } (facts(&console, room)) }
+            div.row { span { (link(id, room)) } (facts(&console, room)) }
             div.small { (foreign(&excerpt(room.text("about").unwrap_or_default(), 200))) }
         }
     };
@@ -144,8 +150,11 @@ async fn room_page(console: &Console, id: &str, room: &Room) -> Page {
     let member = |key| {
         html! {
             div.row {
-                (people.link(key))
-                @match room.rank(&key) { Rank::Admin => span.badge.good { "admin" }, Rank::Moderator => span.badge.good { "moderator" }, _ => {} }
+                span.grow {
+                    (people.link(key)) " "
+                    @match room.rank(&key) { Rank::Admin => span.badge.good { "admin" }, Rank::Moderator => span.badge.good { "moderator" }, _ => {} }
+                }
+                @if console.is_admin() { (forms::member_buttons(id, key, room.rank(&key))) }
             }
         }
     };
@@ -156,7 +165,7 @@ async fn room_page(console: &Console, id: &str, room: &Room) -> Page {
             @if let Some((id, parent)) = parent.filter(|(_, parent)| sees(console, parent)) { p { "Part of " (link(id, &parent)) } }
         }
         h2 #page { "Members" }
-        div.card { (list(shown.iter().copied().map(member), "Only the room's members see them.")) (pages) }
+        div.card { (list(shown.iter().copied().map(member), "Only the room's members see them.")) (pages) @if console.is_admin() { (forms::new_member(id)) } }
         @if console.is_admin() { (forms::of_room(console, id).await?) }
         h2 { "Latest events" }
         @if may_read { (events::selectable(console, &latest).await?) } @else { p.card.none { "To read a private room, sign in with the key of a member or an admin." } }

@@ -10,18 +10,22 @@
 
 use std::{collections::HashSet, time::Duration};
 
-use axum::body::Bytes;
+use axum::{body::Bytes, response::Response};
+use esker_dashboard::internal::Notice;
 use hyper::StatusCode;
 
 use super::{
     confirm,
     forms::see,
-    frame::{Console, DONE, Page, SPARED, with},
+    frame::{Console, DONE, Page, with},
 };
 use crate::{
-    http::html::{field, fields},
+    http::{
+        html::{counted, field, fields},
+        queries::with_dismissal,
+    },
     node::ChangeError,
-    settings::{Change, Record, Subject, Target, Value},
+    settings::{Change, Record, Settings, Subject, Target, Value},
 };
 
 /// The longest wait until a change has hidden or restored its events, so that the next page can show their number.
@@ -29,6 +33,12 @@ const CARRY_OUT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The decision that ends a membership, with its roles.
 pub(super) const DISMISS: &str = "dismiss";
+
+/// The field in which an undo form has the number of the action's changes that cannot be undone.
+pub(super) const SPARED: &str = "spared";
+
+/// The reason why a repeated form changes nothing.
+pub(crate) const DONE_ALREADY: &str = "this was done already";
 
 /// A submitted form: one decision, applied to each of its entries.
 pub(super) struct ChangeForm {
@@ -90,6 +100,39 @@ impl ChangeForm {
             changes,
         })
     }
+
+    /// Returns the changes to make, and the other records that commit with them.
+    fn records(mut self, console: &Console, settings: &Settings, form: &[u8]) -> (Vec<Change>, Vec<Record>) {
+        // The form that dismisses reports names the thing that they are `about`.
+        let about = field(form, "about");
+        if self.subject == Subject::Event && self.decision == "allow" && !about.is_empty() {
+            for change in &mut self.changes {
+                change.value = Some(with_dismissal(
+                    settings.stored.get(Subject::Event, &change.entry),
+                    &about,
+                ));
+            }
+        }
+        if self.decision != DISMISS {
+            return (self.changes, Vec::new());
+        }
+
+        // The form's changes only name the keys. Ending a membership takes other changes, which clear the key's rights
+        // and its `allow`, and a record that clears its end date, if it has one.
+        let keys = self
+            .changes
+            .iter()
+            .filter_map(|change| Target::of(change)?.author());
+        let mut changes = Vec::new();
+        let mut others = Vec::new();
+        for record in keys.flat_map(|key| settings.dismissal(key, console.by, console.now)) {
+            match record {
+                Record::Change { change, .. } => changes.push(change),
+                other => others.push(other),
+            }
+        }
+        (changes, others)
+    }
 }
 
 /// `POST /admin/change`: changes settings, or shows a page that asks for confirmation.
@@ -100,45 +143,56 @@ pub(super) async fn change(console: Console, form: Bytes) -> Page {
     };
 
     // A form needs confirmation in three cases:
-    // 1. It has the field `ask`. An `allow` is exempt, unless it lifts a ban or removes a membership's end date.
+    // 1. It has the field `ask`. An `allow` is exempt, unless it has a side effect, such as lifting a ban.
     // 2. It has several entries.
     // 3. It deletes events from the quarantine, where a ban keeps the events that it hides. That cannot be undone.
     // The confirmation page submits the form again, with the field `confirmed`.
     let needs_confirmation = !field(&form, "ask").is_empty()
-        && (submitted.decision != "allow" || confirm::overridden(&console, &submitted.changes[0]).is_some())
+        && (submitted.decision != "allow" || confirm::side_effect(&console, &submitted.changes[0]).is_some())
         || submitted.changes.len() > 1
         || submitted.subject == Subject::Quarantine;
     if needs_confirmation && field(&form, "confirmed").is_empty() {
         return confirm::page(&console, submitted, &console.back(&form)).await;
     }
 
-    let mut changes = submitted.changes;
-    let mut other_records = Vec::new();
-    if submitted.decision == DISMISS {
-        // The form's changes only name the keys. Ending a membership takes other changes, which clear the key's rights
-        // and its `allow`, and a record that clears its end date, if it has one.
-        let keys: Vec<_> = changes
-            .iter()
-            .filter_map(|change| Target::of(change)?.author())
-            .collect();
-        let dismissals = keys
-            .into_iter()
-            .flat_map(|key| console.settings.dismissal(key, console.by, console.now));
-        changes.clear();
-        for record in dismissals {
-            match record {
-                Record::Change { change, .. } => changes.push(change),
-                other => other_records.push(other),
-            }
-        }
-    }
+    commit(&console, &form, |settings| {
+        submitted.records(&console, settings, &form)
+    })
+    .await
+}
 
-    let action = console
-        .site
-        .node
-        .change_all(console.by, changes, other_records)
-        .await;
-    redirect_back(&console, action, &form).await
+/// Makes those changes of a form that are not in force yet as one action, and redirects to the page that sent it.
+/// `decide` derives the changes, and the records that commit with them, from the newest settings.
+pub(super) async fn commit(
+    console: &Console,
+    form: &[u8],
+    decide: impl FnOnce(&Settings) -> (Vec<Change>, Vec<Record>),
+) -> Page {
+    let node = &console.site.node;
+    let committed = async {
+        let _acting = console.site.acting.lock().await;
+        node.read_changes().await?;
+        let (changes, others) = decide(&node.snapshot());
+        let (new, repeated) = node.split_repeats(console.by, changes).await?;
+        if new.is_empty() {
+            return Ok((None, repeated.len()));
+        }
+        Ok((node.change_once(console.by, new, others).await?, repeated.len()))
+    };
+
+    match committed.await {
+        Ok((None, _)) => Ok(console.tell(form, &Notice::unchanged(DONE_ALREADY))),
+        Ok((Some(action), repeated)) => {
+            let text = || {
+                format!(
+                    "This left out {} that had been made already.",
+                    counted(repeated as u64, "change")
+                )
+            };
+            Ok(redirect_back(console, action, form, (repeated > 0).then(text)).await)
+        }
+        Err(error) => failure(console, &error).await,
+    }
 }
 
 /// `POST /admin/undo`: restores the settings from before the changes that the form lists.
@@ -149,50 +203,61 @@ pub(super) async fn undo(console: Console, form: Bytes) -> Page {
     numbers.sort_unstable();
     numbers.dedup();
 
+    let node = &console.site.node;
+    let acting = console.site.acting.lock().await;
+    node.read_changes().await?;
+    let settings = node.snapshot();
+    let stored = &settings.stored;
     if let Some(reason) = numbers
         .iter()
-        .find_map(|number| console.settings.stored.history.undoable(*number).err())
+        .find_map(|number| stored.history.undoable(*number).err())
     {
+        let is_undone = |number: &i64| {
+            stored
+                .history
+                .get(*number)
+                .is_some_and(|made| stored.is_undone(made))
+        };
+        if numbers.iter().all(is_undone) {
+            return Ok(console.tell(&form, &Notice::unchanged("this was undone already")));
+        }
+        drop(acting);
         return console
             .problem(StatusCode::NOT_FOUND, &format!("Nothing was changed: {reason}."))
             .await;
     }
 
-    redirect_back(
-        &console,
-        console.site.node.undo(console.by, &numbers).await,
-        &form,
-    )
-    .await
+    let undone = node.undo(console.by, &numbers).await;
+    drop(acting);
+    let spared = field(&form, SPARED).parse().ok().map(|spared| {
+        format!(
+            "This undo left {} in place. It spares entries that were changed since, and those that your role may not \
+             change. Settings shows what is in force.",
+            counted(spared, "change")
+        )
+    });
+    match undone {
+        Ok(action) => Ok(redirect_back(&console, action, &form, spared).await),
+        Err(error) => failure(&console, &error).await,
+    }
 }
 
-/// Redirects to the page that sent the form, with a notice about the action. `changed` has the action's number.
-async fn redirect_back(console: &Console, changed: Result<i64, ChangeError>, form: &[u8]) -> Page {
+/// Redirects to the page that sent the form, which describes the action. `left_out` says what it has not done.
+async fn redirect_back(console: &Console, action: i64, form: &[u8], left_out: Option<String>) -> Response {
     let node = &console.site.node;
-    match changed {
-        Ok(action) => {
-            let last = node
-                .settings()
-                .stored
-                .history
-                .action(action)
-                .last()
-                .map_or(action, |made| made.number);
-            // Events are hidden or restored in the background, in the order of the changes. Wait for the action's last
-            // change, or the next page would still show the events that it hides.
-            let _ = tokio::time::timeout(CARRY_OUT_TIMEOUT, node.carried_out(last)).await;
+    let last = node
+        .settings()
+        .stored
+        .history
+        .action(action)
+        .last()
+        .map_or(action, |made| made.number);
+    // Events are hidden or restored in the background, in the order of the changes. Wait for the action's last change,
+    // or the next page would still show the events that it hides.
+    let _ = tokio::time::timeout(CARRY_OUT_TIMEOUT, node.carried_out(last)).await;
 
-            // Go back to the form's page. The URL parameter `DONE` makes that page show a notice about the action.
-            let page = with(&console.back(form), DONE, &action.to_string());
-            // In `SPARED`, an undo form sends the number of the action's changes that cannot be undone. Pass it on for
-            // the notice. `see` is a redirect with the status 303.
-            Ok(match field(form, SPARED).parse::<u64>() {
-                Ok(spared) => see(&format!("{page}&{SPARED}={spared}")),
-                Err(_) => see(&page),
-            })
-        }
-        Err(error) => failure(console, &error).await,
-    }
+    let page = with(&console.back(form), DONE, &action.to_string());
+    left_out.map_or_else(|| see(&page), |text| Notice::partial(text).redirect(&page))
 }
 
 /// The error page for a change that was refused, or whose outcome is unknown.

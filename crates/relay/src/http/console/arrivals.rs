@@ -27,7 +27,7 @@ use crate::{
         queries::RecentArrivals,
     },
     node::{Arrival, TOGETHER},
-    settings::{Operator, Subject, Value},
+    settings::{Operator, Subject, Value, shown_text},
     text::has_word,
 };
 
@@ -119,7 +119,7 @@ pub(super) async fn with_word(
     let word = word.to_lowercase();
     let found = console
         .queries()
-        .at(offsets, |event| has_word(&event.content().to_lowercase(), &word))
+        .at(offsets, |event| has_word(&shown_text(event), &word))
         .await?;
     Ok((found, searched))
 }

@@ -5,11 +5,12 @@
 
 use maud::{Markup, html};
 
-use super::{forms::link, reports::DISMISSED};
+use super::forms::link;
 use crate::{
     http::{
         html::{counted, foreign},
         people::People,
+        queries::DISMISSED,
     },
     settings::{HistoryEntry, METHODS, Subject, Value, author},
     text::{duration, excerpt},
@@ -17,7 +18,7 @@ use crate::{
 
 /// The changes of an action, grouped by what they did.
 pub(super) fn groups<'m>(action: &[&'m HistoryEntry]) -> Vec<Vec<&'m HistoryEntry>> {
-    let group_key = |record: &HistoryEntry| (record.change.subject, record.verb());
+    let group_key = |record: &HistoryEntry| (noun(record), record.verb());
     let mut groups: Vec<Vec<&HistoryEntry>> = Vec::new();
     for &record in action {
         match groups
@@ -60,8 +61,8 @@ fn clause(people: &People, group: &[&HistoryEntry], is_alone: bool) -> Markup {
         .as_ref()
         .filter(|_| group.iter().all(|record| record.change.value == *value));
 
-    // Dismissing a report is stored as allowing the report's event, with a fixed reason.
-    if subject == Subject::Event && shared == Some(&Value::Allowed(DISMISSED.into())) {
+    let is_dismissal = |record: &&HistoryEntry| matches!(&record.change.value, Some(Value::Allowed(reason)) if reason.starts_with(DISMISSED));
+    if subject == Subject::Event && group.iter().all(is_dismissal) {
         return html! { "dismissed " a href={ "/admin/event/" (first.change.entry) } { (counted(count, "report")) } };
     }
 
@@ -71,11 +72,19 @@ fn clause(people: &People, group: &[&HistoryEntry], is_alone: bool) -> Markup {
         @if count == 1 {
             (object(people, first))
         } @else if subject == Subject::Quarantine {
-            "the events of " (counted(count, "ban"))
+            "what was hidden by " (counted(count, "ban"))
         } @else {
-            b { (counted(count, subject.name())) }
+            b { (counted(count, noun(first))) }
         }
         @if !reason.is_empty() { @if is_alone { ": " (foreign(&reason)) } @else { " (" (foreign(&reason)) ")" } }
+    }
+}
+
+/// The type of a change's entry. A file is banned like an event.
+fn noun(record: &HistoryEntry) -> &'static str {
+    match record.change.subject {
+        Subject::Event if record.files > 0 => "file",
+        subject => subject.name(),
     }
 }
 
@@ -100,8 +109,8 @@ fn object(people: &People, record: &HistoryEntry) -> Markup {
         @match subject {
             Subject::Author => {},
             Subject::Relay => "the relay's ",
-            Subject::Quarantine => "the events of change ",
-            _ => { "the " (subject.name()) " " },
+            Subject::Quarantine => "what was hidden by change ",
+            _ => { "the " (noun(record)) " " },
         }
         (link(people, subject, entry))
         @if let Some(end) = record.ends { " for " (duration((end - record.at).max(0))) }

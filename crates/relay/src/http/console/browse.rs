@@ -15,7 +15,8 @@ use maud::html;
 
 use super::{
     arrivals::Period,
-    events,
+    events::{self, Affected},
+    files,
     forms::{decide, form, hidden, reason, see},
     frame::{Console, Page},
     history, members,
@@ -30,10 +31,23 @@ use crate::{
     text::excerpt,
 };
 
-/// `GET /admin/find`: redirects to the author or the event that a text names. Any other text is a search for words.
+/// `GET /admin/find`: redirects to the author, the event or the file that a text names. Any other text is a search for words.
 pub(super) async fn find(console: Console) -> Page {
     let text = without_secret_keys(console.parameter("q").trim());
     let queries = console.queries();
+
+    if let Some(hash) = files::hash_in(&text) {
+        // A removed file or event may be gone, but still has a page with its ban.
+        let is_decided = console.settings.stored.allows(Target::Event(hash)).is_some();
+        if is_decided || console.site.node.describe_file(hash).await?.is_some() {
+            return Ok(see(&format!("/admin/event/{hash}")));
+        }
+        if text.contains(['/', '.']) {
+            return console
+                .problem(StatusCode::NOT_FOUND, "The relay does not have this file.")
+                .await;
+        }
+    }
 
     // `author` parses a public key, and `event` parses an event's id.
     let path = match (author(&text), event(&text)) {
@@ -76,20 +90,19 @@ pub(super) async fn of_author(console: Console, Path(key): Path<String>) -> Page
 
     let queries = console.queries();
     let entry = key.to_string();
-    let target = [Target::Author(key)];
     let own = Filter::default().authors([key]);
     let (profile, latest) = tokio::try_join!(
         queries.first(own.clone().kinds([kind::METADATA])),
         queries.first(own)
     )?;
-    // The number of the author's events (`None` if there are too many to count), and the same in words.
-    let (count, stored) = events::affected(&console, &target).await?;
     let people = queries.people(events::people_in(&profile)).await?;
 
     // `Some(true)` if an operator has allowed the author, `Some(false)` for a ban, and `None` without a decision.
-    let decided = console.settings.stored.allows(target[0]);
+    let decided = console.settings.stored.allows(Target::Author(key));
     // The operator's permission is checked for the ban of this particular author, with an empty reason.
     let change = Change::new(Subject::Author, &entry, Some(Value::Denied(String::new())));
+    let affected = Affected::by(&console, std::slice::from_ref(&change)).await?;
+    let stored = affected.text();
     let may_ban = decided != Some(false)
         && console
             .settings
@@ -99,8 +112,12 @@ pub(super) async fn of_author(console: Console, Path(key): Path<String>) -> Page
     // The count covers all events that a ban would hide, so it includes private ones, which the list omits. It excludes
     // withdrawals (deletion requests and requests to vanish), which a ban never hides.
     let listed = latest.iter().filter(|event| !is_withdrawal(event.kind())).count();
-    let unlisted = count.map(|count| count.saturating_sub(listed as u64));
-    let ban = html! { (hidden("entry", &entry)) (reason("")) button.danger { "Ban and hide " (stored) } };
+    let unlisted = affected.events.map(|count| count.saturating_sub(listed as u64));
+    // This page does not list the files, so a ban that hides any asks first.
+    let ban = html! {
+        (hidden("entry", &entry)) (reason("")) @if affected.files > 0 { (hidden("ask", "yes")) }
+        button.danger { "Ban and hide " (stored) @if affected.files > 0 { "…" } }
+    };
 
     let body = html! {
         section.card {
@@ -109,6 +126,7 @@ pub(super) async fn of_author(console: Console, Path(key): Path<String>) -> Page
                 div {
                     @for profile in &profile { div.text { (events::content(&people, profile, 500)) } }
                     p.small { (stored) " stored " (members::badges(&console, key)) }
+                    @if console.has_files() { a.small href={ "/admin/files?owner=" (entry) } { "Uploaded files" } }
                 }
             }
             (copyable(&nip19::npub(key), "the key"))
@@ -116,10 +134,7 @@ pub(super) async fn of_author(console: Console, Path(key): Path<String>) -> Page
                 p { a href={ "/admin/versions/" (key) } { "Versions of the profile and lists" } }
             }
             (history::decision(&console, Subject::Author, &entry).await?)
-            @if decided.is_none() && console.may(Subject::Author, "", Value::Allowed) {
-                (decide(Subject::Author, &entry, "allow", "Make a member"))
-            }
-            @if decided != Some(false) && console.is_admin() { (members::role_form(&console, key)) }
+            (members::controls(&console, key))
             @if may_ban { (form(Subject::Author, "deny", &ban)) }
         }
         h2 { "Latest events" }
@@ -135,7 +150,7 @@ pub(super) async fn of_author(console: Console, Path(key): Path<String>) -> Page
     console.page("", &people.name(key), body).await
 }
 
-/// `GET /admin/event/{id}`: one event, and the operators' decision about it.
+/// `GET /admin/event/{id}`: one event or file, and the operators' decision about it.
 pub(super) async fn of_event(console: Console, Path(id): Path<String>) -> Page {
     let id = match event(&id) {
         Ok(id) => id,
@@ -143,6 +158,11 @@ pub(super) async fn of_event(console: Console, Path(id): Path<String>) -> Page {
     };
 
     let found = console.queries().events(vec![id]).await?.pop();
+    if found.is_none()
+        && let Some(file) = console.site.node.describe_file(id).await?
+    {
+        return files::page(&console, &file).await;
+    }
     let entry = id.to_string();
     let people = console.queries().people(events::people_in(&found)).await?;
     // True if no operator has allowed or banned the event.
@@ -154,14 +174,14 @@ pub(super) async fn of_event(console: Console, Path(id): Path<String>) -> Page {
                 div.row { (people.link(event.pubkey())) span.small { "Kind " (event.kind()) ", signed " (ago(console.now - event.created_at())) } }
                 div.text.whole { (events::content(&people, event, 5000)) }
             } @else {
-                p { "The relay does not have this event, or it is private." }
+                p { "The relay does not have this event or file, or it is hidden or private." }
             }
             (copyable(&nip19::note(id), "the id"))
             (history::decision(&console, Subject::Event, &entry).await?)
             @if let Some(event) = &found {
                 div.bar {
                     @if console.may(Subject::Event, "", Value::Denied) { (decide(Subject::Event, &entry, "deny", "Remove the event")) }
-                    @if is_open && console.may(Subject::Event, "", Value::Allowed) { (decide(Subject::Event, &entry, "allow", "Keep despite reports")) }
+                    @if is_open && console.may(Subject::Event, "", Value::Allowed) { (decide(Subject::Event, &entry, "allow", "Keep despite reports…")) }
                 }
                 details {
                     summary { "JSON" }

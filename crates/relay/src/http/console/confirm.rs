@@ -10,15 +10,16 @@
 //! A `Target` is the author or event whose events a ban hides. Uploaded files are banned as `Subject::Event`, with
 //! their hash as the id.
 
+use esker_dashboard::internal::Notice;
 use esker_nostr::{PublicKey, text::without_secret_keys};
 use hyper::Uri;
 use ipnet::IpNet;
 use maud::{Markup, html};
 
 use super::{
-    actions::{ChangeForm, DISMISS, failure},
+    actions::{ChangeForm, DISMISS, DONE_ALREADY, failure},
     arrivals::{self, Period},
-    events,
+    events::{self, Affected},
     forms::{form, hidden, link, list, reason},
     frame::{Console, Failed, Page},
 };
@@ -26,7 +27,7 @@ use crate::{
     http::html::{counted, foreign, number},
     services::moderation,
     settings::{ALLOWED, Change, READERS, Subject, Target, Value, WRITERS, author},
-    text::duration,
+    text::{duration, events_and_files},
 };
 
 /// The number of events that a question shows as examples.
@@ -37,13 +38,26 @@ type Question = (String, Markup, String);
 
 /// Shows the question for a form. Confirming sends the form again, without the entries that would fail or do nothing.
 pub(super) async fn page(console: &Console, mut submitted: ChangeForm, back: &Uri) -> Page {
+    let node = &console.site.node;
+    // The changes of a dismissal only name its keys.
+    let split = if submitted.decision == DISMISS {
+        let is_member =
+            |change: &Change| author(&change.entry).map_or(true, |key| console.settings.is_member(&key));
+        Ok(submitted.changes.into_iter().partition(is_member))
+    } else {
+        node.split_repeats(console.by, submitted.changes).await
+    };
+    let (new, repeated): (Vec<_>, Vec<_>) = match split {
+        Ok(split) => split,
+        Err(error) => return failure(console, &error).await,
+    };
+    if new.is_empty() {
+        return Ok(console.tell(b"", &Notice::unchanged(DONE_ALREADY)));
+    }
+    submitted.changes = new;
+
     // Validate each change for this operator, without making it.
-    let checked = match console
-        .site
-        .node
-        .check_each(console.by, submitted.changes.clone())
-        .await
-    {
+    let checked = match node.check_each(console.by, submitted.changes.clone()).await {
         Ok(checked) => checked,
         Err(error) => return failure(console, &error).await,
     };
@@ -63,6 +77,11 @@ pub(super) async fn page(console: &Console, mut submitted: ChangeForm, back: &Ur
         return console.refuse(reason).await;
     }
     submitted.changes = changes;
+    skipped.extend(
+        repeated
+            .into_iter()
+            .map(|change| (change.entry, DONE_ALREADY.to_owned())),
+    );
 
     let (title, text, button) = question(console, &submitted).await?;
     let affected: Vec<_> = submitted
@@ -108,7 +127,7 @@ pub(super) async fn page(console: &Console, mut submitted: ChangeForm, back: &Ur
             h2 { "Affected" }
             div.card {
                 (list(affected.iter().map(|named| html! {
-                    @match named.0 { Subject::Event => "The event ", Subject::Quarantine => "Change ", _ => {} }
+                    @match named.0 { Subject::Event => "The event or file ", Subject::Quarantine => "Change ", _ => {} }
                     (link(&people, named.0, &named.1)) " "
                     @if let Some(key) = key(named) { (super::members::badges(console, key)) }
                 }), ""))
@@ -133,9 +152,9 @@ fn named(console: &Console, subject: Subject, entry: &str) -> (Subject, String) 
     }
 }
 
-/// Returns the question for an `allow` that would override an earlier decision, by lifting a ban or by removing the end
-/// date of a membership. Returns `None` for any other `allow`.
-pub(super) fn overridden(console: &Console, change: &Change) -> Option<Question> {
+/// Returns the question for an `allow` that lifts a ban, removes the end date of a membership, or silences the reports
+/// about an event. Returns `None` for any other `allow`.
+pub(super) fn side_effect(console: &Console, change: &Change) -> Option<Question> {
     let settings = &console.settings;
     let change = change.clone().checked().ok()?;
     let target = Target::of(&change);
@@ -156,8 +175,14 @@ pub(super) fn overridden(console: &Console, change: &Change) -> Option<Question>
             @if ban.is_some() && target.is_some() { ", and brings back the events that it still holds" }
             "."
             @if key.is_some() { " The author becomes a member with no end date." }
+            @if change.subject == Subject::Event { " Reports about it will no longer be shown." }
         };
         ("Lift the ban", text)
+    } else if change.subject == Subject::Event {
+        (
+            "Keep despite reports",
+            html! { "This closes the reports about the event, and " b { "hides all later ones" } "." },
+        )
     } else {
         let left = duration((settings.member_until(&key?)? - console.now).max(0));
         let text = html! { "This key is already a member, and the membership ends in " b { (left) } ". Adding the key again removes that end date." };
@@ -184,17 +209,8 @@ fn check_effect(console: &Console, submitted: &ChangeForm, change: Change) -> Re
         if !console.is_admin() && settings.roles_of(key).next().is_some() {
             return Err("this member has a role, which only an admin may take away".into());
         }
-        return settings
-            .is_member(&key)
-            .then_some(change)
-            .ok_or_else(|| "this key is not a member".into());
     }
-
-    // A change without a value is a `clear`, which does nothing unless a decision is stored.
-    match settings.stored.get(change.subject, &change.entry) {
-        None if change.value.is_none() => Err("no operator has decided about it".into()),
-        _ => Ok(change),
-    }
+    Ok(change)
 }
 
 /// Words the question, and counts the events and files that the change would hide or delete.
@@ -209,20 +225,9 @@ async fn question(console: &Console, submitted: &ChangeForm) -> Result<Question,
     };
     let undo = html! { p { "Undoing this within " (counted(console.settings.rules.undo_days.into(), "day")) " brings them back." } };
 
-    let mut files = 0;
-    for change in submitted.changes.iter().filter(|change| change.denies()) {
-        files += node.count_files(change).await?;
-    }
-    // Adds the number of files to a text such as "3 events", which is the second value of `events::affected`.
-    let with_files = |events: String| match files {
-        0 => events,
-        _ if events == counted(0, "event") => counted(files, "file"),
-        _ => format!("{events} and {}", counted(files, "file")),
-    };
-
     Ok(match (submitted.subject, &*submitted.decision) {
         (Subject::Author, "deny") => {
-            let events = with_files(events::affected(console, &targets).await?.1);
+            let events = Affected::by(console, &submitted.changes).await?.text();
             let keys: Vec<PublicKey> = targets.iter().filter_map(|target| target.author()).collect();
             let members = keys.iter().filter(|key| console.settings.is_member(key)).count() as u64;
             let text = html! {
@@ -233,12 +238,13 @@ async fn question(console: &Console, submitted: &ChangeForm) -> Result<Question,
             (format!("Ban {what}?"), text, format!("Ban and hide {events}"))
         }
         (Subject::Event, "deny") => {
-            let what = if files == 1 && count == 1 {
+            let affected = Affected::by(console, &submitted.changes).await?;
+            let what = if affected.files == 1 && count == 1 {
                 "this file"
             } else {
                 &what
             };
-            let events = with_files(events::affected(console, &targets).await?.1);
+            let events = affected.text();
             let examples = console
                 .queries()
                 .events(
@@ -258,7 +264,11 @@ async fn question(console: &Console, submitted: &ChangeForm) -> Result<Question,
                 .iter()
                 .map(|change| change.entry.parse().unwrap_or_default())
                 .collect();
-            let events = with_files(counted(moderation::count_held(node, &cases).await?, "event"));
+            let mut files = 0;
+            for change in &submitted.changes {
+                files += node.count_files(change).await?;
+            }
+            let events = events_and_files(moderation::count_held(node, &cases).await?, files);
             let text = html! { p { "This deletes the " b { (events) } " that the " @if count == 1 { "ban has" } @else { "bans have" } " hidden. It cannot be undone." } };
             ("Delete forever?".into(), text, format!("Delete {events} forever"))
         }
@@ -267,7 +277,7 @@ async fn question(console: &Console, submitted: &ChangeForm) -> Result<Question,
             effect_of_ban(console, submitted.subject, entry).await?,
             format!("Ban {what}"),
         ),
-        (_, "allow") if count == 1 => overridden(console, &submitted.changes[0])
+        (_, "allow") if count == 1 => side_effect(console, &submitted.changes[0])
             .unwrap_or_else(|| settings_question(console, submitted, &what)),
         _ => settings_question(console, submitted, &what),
     })
@@ -282,6 +292,13 @@ fn settings_question(console: &Console, submitted: &ChangeForm, what: &str) -> Q
         (Subject::Author, DISMISS) => {
             let text = html! {
                 p { "They lose their membership and their roles. Their events stay, and you can undo this." }
+                @if console.settings.rules.has_rooms {
+                    @if console.settings.has_membership() { p { "They also leave all rooms." } }
+                    @else { p { "They stay in their rooms, because the relay is open to everybody." } }
+                }
+                @if console.settings.rules.has_members {
+                    p { "Any valid invite that they have not used yet lets them return. To keep them out, ban them instead." }
+                }
                 @if submitted.changes.iter().any(|change| change.entry == String::from(console.by)) { p.alarm { "This includes you." } }
             };
             (
@@ -381,7 +398,7 @@ async fn effect_of_ban(console: &Console, subject: Subject, entry: &str) -> Resu
             .map(|(_, event)| event.clone())
             .collect();
         html! {
-            p { "The relay then refuses every event that contains “" b { (foreign(entry)) } "”, whoever sends it. In scripts that put spaces between words, only whole words match." }
+            p { "The relay then refuses every event that contains “" b { (foreign(entry)) } "”, whoever sends it, except for reports. In scripts that put spaces between words, only whole words match." }
             p { "It occurs in " b { (number(found.len() as u64)) } " of the latest " (counted(searched as u64, "arrival")) "." @if !found.is_empty() { (review("word")) } }
             (example_list(console, &examples).await?)
         }

@@ -10,6 +10,7 @@ use maud::{Markup, html};
 use super::{
     forms::{Row, ban, selection},
     frame::{Console, Failed},
+    reports::target_link,
 };
 use crate::{
     http::{
@@ -17,11 +18,11 @@ use crate::{
         people::{People, Profile},
         queries::targets_of,
     },
-    kinds::{REPORT, ROOM_CONTROL, ROOM_LISTS},
+    kinds::{self, REPORT, ROOM_CONTROL, ROOM_LISTS},
     services::moderation,
-    settings::{Subject, Target, author},
+    settings::{Change, Subject, Target, author},
     tags::values,
-    text::excerpt,
+    text::{events_and_files, excerpt},
 };
 
 const REACTION: u16 = 7;
@@ -54,10 +55,18 @@ pub(super) fn noun(event: &Event) -> String {
         // Kind 10050 lists the relays for private messages (NIP-17).
         kind::RELAY_LIST | 10_050 => "Relay list",
         ARTICLE => "Article",
-        // The events that manage or describe a room (NIP-29 group).
-        other if ROOM_CONTROL.contains(&other) || ROOM_LISTS.contains(&other) => {
-            return format!("Room event (kind {other})");
-        }
+        kinds::PUT_USER => "Member added to a room",
+        kinds::REMOVE_USER => "Member removed from a room",
+        kinds::EDIT_METADATA => "Room edited",
+        kinds::DELETE_EVENT => "Event deleted from a room",
+        kinds::CREATE_ROOM => "Room created",
+        kinds::DELETE_ROOM => "Room deleted",
+        kinds::CREATE_INVITE => "Invite to a room",
+        kinds::SET_PINS => "Pins of a room",
+        kinds::JOIN_ROOM => "Request to join a room",
+        kinds::LEAVE_ROOM => "Request to leave a room",
+        other if ROOM_CONTROL.contains(&other) => "Change of a room",
+        other if ROOM_LISTS.contains(&other) => "Description of a room",
         other => return format!("Kind {other}"),
     };
     noun.to_owned()
@@ -88,7 +97,12 @@ pub(crate) fn people_in<'e>(events: impl IntoIterator<Item = &'e Event>) -> Vec<
     for event in events {
         keys.push(event.pubkey());
         match event.kind() {
-            REACTION | REPORT | kind::REPOST | kind::GENERIC_REPOST => {
+            REACTION
+            | REPORT
+            | kind::REPOST
+            | kind::GENERIC_REPOST
+            | kinds::PUT_USER
+            | kinds::REMOVE_USER => {
                 keys.extend(last_tag(event, "p").and_then(PublicKey::from_hex));
             }
             _ => keys.extend(
@@ -153,16 +167,19 @@ pub(super) fn content(people: &People, event: &Event, most: usize) -> Markup {
                 (target())
             }
             kind::REPOST | kind::GENERIC_REPOST => { "Reposts " (target()) }
+            kinds::PUT_USER | kinds::REMOVE_USER => {
+                @if let Some(key) = last_tag(event, "p").and_then(PublicKey::from_hex) { (people.link(key)) }
+                @if count("p") > 1 { " and " (counted(count("p") - 1, "other")) }
+            }
             kind::CONTACTS => { "Follows " (counted(count("p"), "key")) }
             kind::DELETION => { "Asks to delete " (counted(count("e") + count("a"), "event")) "\n" (text(people, &content, most)) }
             kind::RELAY_LIST | 10_050 => {
                 (text(people, &values(event, "r").chain(values(event, "relay")).collect::<Vec<_>>().join(", "), most))
             }
             REPORT => {
-                @for (target, reason) in targets_of(event).into_iter().take(1) {
-                    "Reports "
-                    @match target { Target::Author(key) => (people.link(key)), Target::Event(id) => (link(id)) }
-                    @if !reason.is_empty() { " for " (foreign(&reason)) }
+                @for mention in targets_of(event) {
+                    "Reports " (target_link(people, mention.target))
+                    @if !mention.reason.is_empty() { " for " (foreign(&mention.reason)) }
                     "\n"
                 }
                 (text(people, &content, most))
@@ -219,13 +236,33 @@ pub(crate) async fn selectable(console: &Console, events: &[Event]) -> Result<Ma
 /// Pages stop counting here, because the busiest authors have millions of events.
 const COUNT_MAX: u64 = 2_000;
 
-/// Counts the events that a ban of `targets` would hide. Returns their number, or `None` if there are too many, and a
-/// text for the page, such as `3 events`.
-pub(super) async fn affected(console: &Console, targets: &[Target]) -> Result<(Option<u64>, String), Failed> {
-    let count = moderation::count(&console.site.node, targets, Some(COUNT_MAX)).await?;
-    let over = if count.is_none() { "over " } else { "" };
-    Ok((
-        count,
-        format!("{over}{}", counted(count.unwrap_or(COUNT_MAX), "event")),
-    ))
+/// What a ban would hide.
+pub(super) struct Affected {
+    /// The number of events, or `None` if there are too many to count.
+    pub(super) events: Option<u64>,
+    pub(super) files: u64,
+}
+
+impl Affected {
+    pub(super) async fn by(console: &Console, bans: &[Change]) -> Result<Self, Failed> {
+        let node = &console.site.node;
+        let targets: Vec<_> = bans.iter().filter_map(Target::of).collect();
+        let mut files = 0;
+        for ban in bans {
+            files += node.count_files(ban).await?;
+        }
+        Ok(Self {
+            events: moderation::count(node, &targets, Some(COUNT_MAX)).await?,
+            files,
+        })
+    }
+
+    /// The counts in words, such as `3 events and 1 file`.
+    pub(super) fn text(&self) -> String {
+        let over = if self.events.is_none() { "over " } else { "" };
+        format!(
+            "{over}{}",
+            events_and_files(self.events.unwrap_or(COUNT_MAX), self.files)
+        )
+    }
 }

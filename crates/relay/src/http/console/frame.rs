@@ -14,6 +14,7 @@ use axum::{
     extract::FromRequestParts,
     response::{IntoResponse, Response},
 };
+use esker_dashboard::internal::{NOTICE, Notice, status_bar};
 use hyper::{HeaderMap, Method, StatusCode, Uri, header::REFERER, http::request::Parts};
 use maud::{Markup, html};
 
@@ -29,10 +30,6 @@ use crate::{
 
 /// The URL parameter with the number of the action that has redirected to a page.
 pub(crate) const DONE: &str = "done";
-
-/// The name of a form field and of a URL parameter. When an operator undoes an action, they carry the number of its
-/// changes that cannot be undone, for the notice on the next page.
-pub(crate) const SPARED: &str = "spared";
 
 /// The names of the sections, with their paths.
 const TABS: [(&str, &str); 9] = [
@@ -148,6 +145,16 @@ impl Console {
             .map_or(Uri::from_static("/admin"), Uri::from)
     }
 
+    /// Redirects to the page that has sent a form, which then shows the notice.
+    pub(crate) fn tell(&self, form: &[u8], notice: &Notice) -> Response {
+        notice.redirect(&with_fields(&self.back(form), &[]))
+    }
+
+    /// Returns `true` if the relay takes uploads, in which case the site has an `interceptor` for their requests.
+    pub(crate) fn has_files(&self) -> bool {
+        self.site.surface.interceptor.is_some()
+    }
+
     /// Returns `true` for an admin. The test is the permission `Inspect`, to see other people's data, which only admins
     /// have.
     pub(crate) fn is_admin(&self) -> bool {
@@ -171,16 +178,15 @@ impl Console {
         };
         // If this page answers a form, `page.js` puts the page that had the form into the browser's history instead, so
         // that going back does not send the form again.
-        let sent_from = (self.method == Method::POST).then(|| self.back(b""));
+        let sent_from = (self.method == Method::POST).then(|| with_fields(&self.back(b""), &[]));
 
-        // The tab "Files" appears only if uploads are enabled, in which case the site has an `interceptor` for their
-        // requests.
+        let notice = Notice::of_request(&self.headers, self.query());
         let page = html! {
             header.top {
                 a.skip href="#main" { "Skip to the content" }
                 a.brand href="/" { (mark(&info)) (foreign(&info.name)) }
                 form action="/admin/find" role="search" {
-                    input type="search" name="q" required aria-label="Search by author, event or word" placeholder="npub1…, note1…, or a word";
+                    input type="search" name="q" required aria-label="Search by author, event, file or word" placeholder={ "npub1…, note1…, " @if self.has_files() { "a file's URL, " } "or a word" };
                     button { "Find" }
                 }
                 form.me method="post" action="/admin/session/end" {
@@ -190,9 +196,9 @@ impl Console {
             }
             div.console {
                 nav.tabs aria-label="Sections" {
-                    @for (name, path) in TABS.into_iter().filter(|(name, _)| *name != "Files" || self.site.surface.interceptor.is_some()) { a href=(path) aria-current=[(name == section).then_some("page")] { (name) } }
+                    @for (name, path) in TABS.into_iter().filter(|(name, _)| *name != "Files" || self.has_files()) { a href=(path) aria-current=[(name == section).then_some("page")] { (name) } }
                 }
-                main #main data-sent-from=[sent_from] { (done) h1 { (foreign(title)) } (body) }
+                main #main data-sent-from=[sent_from] { (done) h1 { (foreign(title)) } (body) (status_bar(notice.as_ref())) }
             }
         };
 
@@ -226,12 +232,17 @@ impl Console {
 
 /// The link to a page with another value for a parameter, and without the notice of an earlier action.
 pub(crate) fn with(page: &Uri, name: &str, value: &str) -> String {
+    with_fields(page, &[(name, value)])
+}
+
+/// Like [`with`], for any number of parameters.
+fn with_fields(page: &Uri, fields: &[(&str, &str)]) -> String {
     let kept = form_urlencoded::parse(page.query().unwrap_or_default().as_bytes())
-        .filter(|(own, _)| own != name && own != DONE && own != SPARED);
-    let mut query = form_urlencoded::Serializer::new(String::new());
-    format!(
-        "{}?{}",
-        page.path(),
-        query.extend_pairs(kept).append_pair(name, value).finish()
-    )
+        .filter(|(own, _)| fields.iter().all(|(name, _)| own != name) && own != DONE && own != NOTICE);
+    let query = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(kept)
+        .extend_pairs(fields)
+        .finish();
+    let separator = if query.is_empty() { "" } else { "?" };
+    format!("{}{separator}{query}", page.path())
 }

@@ -13,17 +13,18 @@ use esker_nostr::{Event, PublicKey};
 use maud::{Markup, html};
 
 use super::{
+    actions::SPARED,
     audit_text::{describe_change, groups, sentence},
     events,
     forms::{form, hidden, list, paged},
-    frame::{Console, Failed, Page, SPARED},
+    frame::{Console, Failed, Page},
 };
 use crate::{
-    http::html::{ago, counted},
+    http::html::ago,
     services::moderation,
     services::retention::Timeline,
-    settings::{Effect, HistoryEntry, Hold, Subject, author},
-    text::duration,
+    settings::{Effect, HistoryEntry, Hold, Subject, author, key_of},
+    text::{duration, events_and_files},
 };
 
 /// The actions on one page.
@@ -47,18 +48,11 @@ pub(super) async fn page(console: Console) -> Page {
     console.page("Changes", "Changes", body).await
 }
 
-/// A summary of the action that redirected to this page. After an undo, the URL parameter `SPARED` has the number of
-/// changes that the undo has left in place.
+/// A summary of the action that redirected to this page.
 pub(super) async fn notice(console: &Console, action: i64) -> Result<Markup, Failed> {
     let records = console.settings.stored.history.action(action);
     Ok(html! {
         @if !records.is_empty() { div.notice role="status" { @for item in describe(console, &[&records], false).await? { (item) } } }
-        @if let Ok(spared) = console.parameter(SPARED).parse() {
-            p.notice.problem role="alert" {
-                "This undo left " b { (counted(spared, "change")) } " in place. It spares entries that were changed since, and those that your role "
-                "may not change. " a href="/admin/settings" { "Settings" } " shows what is in force."
-            }
-        }
     })
 }
 
@@ -68,12 +62,18 @@ pub(super) async fn decision(console: &Console, subject: Subject, entry: &str) -
     let latest = console.settings.stored.history.latest(subject, entry);
     // The URL parameter `DONE` has the number of the action in the notice.
     let is_told = |record: &HistoryEntry| console.parameter(super::frame::DONE) == record.action.to_string();
-    Ok(
-        match latest.filter(|record| record.change.value.is_some() && !is_told(record)) {
-            Some(record) => list(describe(console, &[&[record]], true).await?, ""),
-            None => html! {},
-        },
-    )
+    let Some(record) = latest.filter(|record| record.change.value.is_some() && !is_told(record)) else {
+        return Ok(html! {});
+    };
+
+    // An invite gives a membership and a role in one action, and the undo must take both.
+    let mut records = console.settings.stored.history.action(record.action);
+    let key = key_of(subject, entry);
+    records.retain(|other| {
+        other.number == record.number
+            || key.is_some() && key_of(other.change.subject, &other.change.entry) == key
+    });
+    Ok(list(describe(console, &[&records], true).await?, ""))
 }
 
 /// The people whose names a change's description needs: the person it is about, and the operator who made it.
@@ -103,17 +103,17 @@ async fn describe(
     };
     let timeline = Timeline::read(&console.site.node).await?;
 
-    // Returns when the hidden events of a change will be deleted, if the quarantine still has them. Only the time for
+    // Returns when the hidden events and files of a change will be deleted, if they are still there. Only the time for
     // which the relay has run counts towards that, and `timeline` measures it.
-    let deleted_at = |record: &HistoryEntry| match settings.hold(record.number) {
-        Hold::Since(since)
-            if cases
-                .binary_search_by_key(&record.number, |case| case.number)
-                .is_ok() =>
-        {
-            Some(console.now + settings.undo_seconds() - timeline.elapsed(since))
-        }
-        _ => None,
+    let deleted_at = |record: &HistoryEntry| {
+        let Hold::Since(since) = settings.hold(record.number) else {
+            return None;
+        };
+        let left = settings.undo_seconds() - timeline.elapsed(since);
+        let has_events = cases
+            .binary_search_by_key(&record.number, |case| case.number)
+            .is_ok();
+        (has_events || record.files > 0 && left > 0).then_some(console.now + left)
     };
 
     // Collect the examples and the keys of all actions, so that one query finds all names.
@@ -156,9 +156,18 @@ async fn describe(
             .iter()
             .filter_map(|record| Some((record.number, deleted_at(record)?)))
             .collect();
-        // True for a ban in force that has hidden events. If no case is held, those events are deleted.
+        // True for a ban in force that has hidden events or files. If no case is held, those are deleted.
         let is_lost = |record: &&HistoryEntry| {
-            settings.stored.bans.contains_key(&record.number) && record.events > Some(0)
+            settings.stored.bans.contains_key(&record.number) && (record.events > Some(0) || record.files > 0)
+        };
+        let things: u64 = action
+            .iter()
+            .map(|record| record.events.unwrap_or(0) + record.files)
+            .sum();
+        let (they, are) = if things == 1 {
+            ("It", "is")
+        } else {
+            ("They", "are")
         };
         // The content of the form that purges these cases. To "deny" an entry of `Subject::Quarantine` is to purge it.
         let purge = html! { @for (case, _) in &held { (hidden("entry", &case.to_string())) } button.danger { "Delete forever…" } };
@@ -171,9 +180,9 @@ async fn describe(
                         @match action { [only] => { "Change " (only.number) }, _ => { "Changes " (action[0].number) " to " (action[action.len() - 1].number) } }
                         ", " (ago(console.now - action[0].at)) (outcome(action))
                         @if let Some(end) = held.iter().map(|(_, end)| end).min() {
-                            ". They can be restored for " (duration((end - console.now).max(0))) "."
+                            ". " (they) " can be restored for " (duration((end - console.now).max(0))) "."
                         } @else if in_full && action.iter().any(is_lost) {
-                            ". They are deleted, so lifting the ban does not bring them back."
+                            ". " (they) " " (are) " deleted, so lifting the ban brings nothing back."
                         }
                     }
                 }
@@ -201,7 +210,10 @@ fn undo(console: &Console, action: &[&HistoryEntry]) -> Markup {
     // The operator needs the right to make the change that reverses this one, which comes first in `undoing`.
     let may = |record: &HistoryEntry| {
         settings
-            .check_permission(console.by, &record.undoing()[0])
+            .check_permission(
+                console.by,
+                &settings.stored.history.reversed_by_undo(record).undoing()[0],
+            )
             .is_ok()
     };
     // The changes that the button undoes.
@@ -231,7 +243,7 @@ fn undo(console: &Console, action: &[&HistoryEntry]) -> Markup {
     }
 }
 
-/// Says how many events an action has hidden, restored or deleted.
+/// Says how many events and files an action has hidden, restored or deleted.
 fn outcome(action: &[&HistoryEntry]) -> String {
     type EffectTest = fn(Effect) -> bool;
     // Each effect has its word for finished work, its word for work in progress, and its test.
@@ -245,15 +257,12 @@ fn outcome(action: &[&HistoryEntry]) -> String {
 
     let mut text = Vec::new();
     for (done, doing, is_such) in effects {
-        let mut counts = action
-            .iter()
-            .filter(|record| record.effect.is_some_and(is_such))
-            .map(|record| record.events)
-            .peekable();
-        if counts.peek().is_some() {
+        let records = || action.iter().filter(|record| record.effect.is_some_and(is_such));
+        if records().next().is_some() {
+            let files = records().map(|record| record.files).sum();
             // The sum is `None` while any of the changes is still being carried out.
-            text.push(match counts.sum() {
-                Some(events) => format!(", {} {done}", counted(events, "event")),
+            text.push(match records().map(|record| record.events).sum() {
+                Some(events) => format!(", {} {done}", events_and_files(events, files)),
                 None => format!(", still {doing} events"),
             });
         }

@@ -12,7 +12,7 @@ use maud::{Markup, html};
 
 use super::{
     actions::DISMISS,
-    forms::{Row, choice, form, hidden, labelled, paged, reason, selection},
+    forms::{Row, choice, decide, form, hidden, labelled, paged, reason, selection},
     frame::{Console, Page},
     settings::origin,
 };
@@ -121,9 +121,29 @@ pub(super) fn badges(console: &Console, key: PublicKey) -> Markup {
     }
 }
 
+/// The forms on a person's page that give and take away a membership and roles (RELAY-267).
+pub(super) fn controls(console: &Console, key: PublicKey) -> Markup {
+    let settings = &console.settings;
+    let entry = key.to_string();
+    let is_banned = settings.stored.allows(Target::Author(key)) == Some(false);
+    let is_named = settings.is_named_member(&key, &settings.configured_keys());
+    html! {
+        div.bar {
+            @if console.may(Subject::Author, "", Value::Allowed) && !is_banned {
+                @if !is_named { (decide(Subject::Author, &entry, "allow", "Make a member")) }
+                @else if !settings.stays_member(key) { (decide(Subject::Author, &entry, DISMISS, "Remove the member…")) }
+            }
+            @for role in settings.roles_of(key).filter(|_| console.is_admin()) {
+                (form(Subject::Right, "clear", &html! { (hidden("entry", &format!("{entry} {role}"))) button { "Take away " (foreign(role)) } }))
+            }
+        }
+        @if !is_banned && console.is_admin() { (role_form(console, key)) }
+    }
+}
+
 /// The form that gives a key a role, which is a decision about `Subject::Right`. An operator from the configuration has
 /// every permission, and so gets no form.
-pub(super) fn role_form(console: &Console, key: PublicKey) -> Markup {
+fn role_form(console: &Console, key: PublicKey) -> Markup {
     let fields = html! {
         (hidden("entry", &key.to_string()))
         (labelled("Role", &html! { select name="right" required { option value="" { "Choose…" } (role_options(console)) } }))

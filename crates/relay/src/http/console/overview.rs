@@ -7,6 +7,7 @@
 //! `Console` is the request of a signed-in operator. A *report* is a user's complaint about an event or an author
 //! (NIP-56). The *node* is this relay process, of which several may share a store.
 
+use esker_dashboard::internal::refreshing;
 use esker_events_api::Stats;
 use esker_nostr::Event;
 use maud::{Markup, html};
@@ -25,7 +26,7 @@ use crate::{
         health,
         html::{self, bytes, counted, number},
         people::People,
-        queries::Tally,
+        queries::{ReportTarget, Reported, Tally},
     },
     settings::{Subject, Value},
 };
@@ -39,9 +40,37 @@ const REPEATS: u64 = 3;
 /// `GET /admin/figures`: the alarms and figures at the top of the page. The page's script fetches them to keep them
 /// current.
 pub(super) async fn figures(console: Console) -> Page {
-    let figures = figures_of(&console, &console.site.node.store.stats().await?);
+    // The report explains a store that cannot be read, so it is shown even without figures.
     let findings = health::report(&console.site).await;
-    Ok(html::part(html! { (alarms(&console, &findings)) (figures) }))
+    let stats = console.site.node.store.stats().await.ok();
+    Ok(html::part(live_part(&console, &findings, stats.as_ref())))
+}
+
+fn live_part(console: &Console, findings: &[Finding], stats: Option<&Stats>) -> Markup {
+    let body = html! {
+        (alarms(console, findings))
+        @match stats { Some(stats) => (figures_of(console, stats)), None => p.notice.problem { "The figures cannot be read." } }
+        (other_checks(findings))
+    };
+    refreshing("/admin/figures", &body)
+}
+
+/// Counts the things with open reports, as in `2 events, 1 file`.
+fn count_reported(all: &[Reported]) -> String {
+    let noun = |reported: &Reported| match reported.target {
+        ReportTarget::Event(_) => "event",
+        ReportTarget::Author(_) => "author",
+        ReportTarget::File(_) => "file",
+    };
+    let count = |name| {
+        let count = all.iter().filter(|reported| noun(reported) == name).count();
+        (count > 0).then(|| counted(count as u64, name))
+    };
+    let counts: Vec<_> = ["event", "author", "file"]
+        .into_iter()
+        .filter_map(count)
+        .collect();
+    counts.join(", ")
 }
 
 /// A notice for each finding that needs attention.
@@ -58,13 +87,12 @@ fn alarms(console: &Console, findings: &[Finding]) -> Markup {
             }
         }
         @if !findings.iter().any(Finding::needs_attention) {
-            p.notice { span.badge.good { "Healthy" } " No check needs attention." }
+            p.notice data-when-stale="The relay's health is unknown." { span.badge.good { "Healthy" } " No check needs attention." }
         }
     }
 }
 
-/// The findings that need no attention. They are outside the part that updates itself, because an update would close
-/// the list.
+/// The findings that need no attention.
 fn other_checks(findings: &[Finding]) -> Markup {
     html! {
         details {
@@ -163,19 +191,13 @@ pub(super) async fn page(console: Console) -> Page {
     let tallied = |name: &str, value: String, tally: &Tally| {
         html! { a href=(period.link(name, &value)) { (counted(tally.events, "event")) " by " (counted(tally.authors, "key")) } }
     };
-    // The number of reported events. The other entries of `reports` are about authors.
-    let reported = reports
-        .iter()
-        .filter(|reported| reported.target.event().is_some())
-        .count() as u64;
 
     let body = html! {
         @if !reports.is_empty() {
-            p.notice.warning { a href="/admin/reports" { "Open reports" } ": " (counted(reported, "event")) " and " (counted(reports.len() as u64 - reported, "author")) }
+            p.notice.warning { a href="/admin/reports" { "Open reports" } ": " (count_reported(&reports)) }
         }
         @if let Some(notice) = private { (notice) }
-        div data-live="/admin/figures" { (alarms(&console, &findings)) (figures_of(&console, &stats)) }
-        (other_checks(&findings))
+        (live_part(&console, &findings, Some(&stats)))
         div.row.heading { h2 { "Arrivals" } (period.switch(&console)) }
         (arrivals::coverage(&console, &recent))
         div.pair {

@@ -1,5 +1,5 @@
-//! The page of the operators' web console with the open reports (NIP-56), grouped by their *target*, the event or
-//! person that they are about (RELAY-63). A report is *open* until an operator dismisses it or decides about its
+//! The page of the operators' web console with the open reports (NIP-56), grouped by their *target*, the event,
+//! person or file that they are about (RELAY-63). A report is *open* until an operator dismisses it or decides about its
 //! target. A *room* is a NIP-29 group.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +8,7 @@ use esker_nostr::{Event, EventFields};
 use maud::{Markup, html};
 
 use super::{
-    events,
+    events, files,
     forms::{decide, form, hidden, paged},
     frame::{Console, Failed, Page},
 };
@@ -16,14 +16,11 @@ use crate::{
     http::{
         html::{counted, foreign, number},
         people::People,
-        queries::{REPORTS, Reported},
+        queries::{REPORTS, ReportTarget, Reported, dismissal_name},
     },
     node::TOGETHER,
-    settings::{Subject, Target, Value},
+    settings::{Subject, Value},
 };
-
-/// A dismissal is stored as a decision that allows the report's own event, with this text as its reason.
-pub(crate) const DISMISSED: &str = "dismissed report";
 
 /// The number of targets on a page.
 const TARGETS: usize = 20;
@@ -52,41 +49,55 @@ pub(crate) async fn private_reports(console: &Console) -> Result<Option<Markup>,
 
 /// `GET /admin/reports`.
 pub(super) async fn page(console: Console) -> Page {
-    let queries = console.queries();
-    let all = queries.reports().await?;
+    let all = console.queries().reports().await?;
     let private = private_reports(&console).await?;
     let (shown, pages) = paged(&console, "page", &all, TARGETS);
 
-    let events = queries
-        .events(
-            shown
-                .iter()
-                .filter_map(|reported| reported.target.event())
-                .collect(),
-        )
-        .await?;
-    let mut keys = events::people_in(&events);
-    for reported in shown {
-        keys.extend(reported.target.author());
-        keys.extend(reported.reports.iter().take(LISTED).map(|report| report.by));
-    }
-    let people = queries.people(keys).await?;
-
-    let event = |target: Target| events.iter().find(|event| target == Target::Event(event.id()));
     let body = html! {
-        p.small #page { "The events and people that clients have named in their latest " (number(REPORTS)) " reports. Those with the most reporters come first." }
+        p.small #page { "The events, people and files that clients have named in their latest " (number(REPORTS)) " reports. Those with the most reporters come first." }
         @if let Some(notice) = &private { (notice) }
         @if console.settings.rules.has_rooms && !console.is_admin() {
             p.small { "Reports in private rooms that you have not joined are not shown. Their moderators and the relay's admins can read them." }
         }
-        @for reported in shown { (card(&console, &people, reported, event(reported.target))) }
+        (cards(&console, shown).await?)
         @if shown.is_empty() && private.is_none() { p.card.none { "No reports are open." } }
         (pages)
     };
     console.page("Reports", "Reports", body).await
 }
 
-/// Shows a reported event or person, the reports about it, and the buttons that settle them.
+/// Shows a card for each of these targets.
+pub(crate) async fn cards(console: &Console, shown: &[Reported]) -> Result<Markup, Failed> {
+    let queries = console.queries();
+    let ids = shown.iter().filter_map(|reported| reported.target.event());
+    let events = queries.events(ids.collect()).await?;
+    let mut keys = events::people_in(&events);
+    for reported in shown {
+        keys.extend(reported.target.author());
+        keys.extend(files::people_in(&reported.file));
+        for report in reported.reports.iter().take(LISTED) {
+            keys.push(report.by);
+            keys.extend(report.others.iter().filter_map(|other| other.author()));
+        }
+    }
+    let people = queries.people(keys).await?;
+
+    let event = |target: ReportTarget| events.iter().find(|event| target.event() == Some(event.id()));
+    Ok(html! { @for reported in shown { (card(console, &people, reported, event(reported.target))) } })
+}
+
+/// Names a target, with a link to its page.
+pub(super) fn target_link(people: &People, target: ReportTarget) -> Markup {
+    html! {
+        @match target {
+            ReportTarget::Author(key) => (people.link(key)),
+            ReportTarget::Event(id) => a href={ "/admin/event/" (id) } { "an event" },
+            ReportTarget::File(hash) => a href={ "/admin/event/" (hash) } { "a file" },
+        }
+    }
+}
+
+/// Shows a reported event, person or file, the reports about it, and the buttons that settle them.
 ///
 /// `foreign` isolates text that a client wrote. `console.may` with an empty entry asks whether the operator may make
 /// that kind of decision in general.
@@ -100,28 +111,44 @@ fn card(console: &Console, people: &People, reported: &Reported, event: Option<&
     let lines = |skipped, taken| {
         html! {
             @for report in reported.reports.iter().skip(skipped).take(taken) {
-                p { (people.link(report.by)) " " span.small { (foreign(&report.reason)) } @if !report.comment.is_empty() { " “" (foreign(&report.comment)) "”" } }
+                p {
+                    (people.link(report.by)) " " span.small { (foreign(&report.reason)) } @if !report.comment.is_empty() { " “" (foreign(&report.comment)) "”" }
+                    @if report.is_about_missing_event { " " span.small { "About an event that is deleted, private or not stored here." } }
+                    @if !report.others.is_empty() {
+                        " " span.small {
+                            "Also about "
+                            @for (index, other) in report.others.iter().enumerate() { @if index > 0 { ", " } (target_link(people, *other)) }
+                            "."
+                        }
+                    }
+                }
             }
         }
     };
     // One form can make at most `TOGETHER` changes. The field `confirmed` skips the confirmation page.
     let dismissal = html! {
         @for report in reported.reports.iter().take(TOGETHER) { (hidden("entry", &report.id.to_string())) }
-        (hidden("reason", DISMISSED)) (hidden("confirmed", "yes"))
+        (hidden("about", &dismissal_name(reported.target))) (hidden("confirmed", "yes"))
         button { "Dismiss" }
     };
     let count = reported.reports.len();
     let author = reported.target.author().or(event.map(Event::pubkey));
+    let noun = match reported.target {
+        ReportTarget::Author(_) => "A person",
+        ReportTarget::Event(_) => "An event",
+        ReportTarget::File(_) => "A file",
+    };
 
     html! {
         section.card {
             div.row {
-                h2 { @if event.is_some() { "An event" } @else { "A person" } ", reported by " (counted(reported.reporters as u64, "key")) }
+                h2 { (noun) ", reported by " (counted(reported.reporters as u64, "key")) }
                 span { @for (reason, keys) in reasons.iter().take(8) { span.badge.warn { (foreign(&crate::text::excerpt(reason, 20))) " × " (keys.len()) } " " } }
             }
             ul.list {
                 li {
                     @if let Some(event) = event { (events::item(console, people, event, "")) } @else if let Some(key) = author { (people.link(key)) }
+                    @if let Some(file) = &reported.file { (files::item(console, people, file)) }
                 }
                 li {
                     (lines(0, PREVIEWED))
@@ -135,6 +162,7 @@ fn card(console: &Console, people: &People, reported: &Reported, event: Option<&
                 }
             }
             div.bar {
+                @if let Some(file) = &reported.file { (files::remove_button(console, file)) }
                 @if let Some(event) = event.filter(|_| console.may(Subject::Event, "", Value::Denied)) {
                     (decide(Subject::Event, &event.id().to_string(), "deny", "Remove the event"))
                 }

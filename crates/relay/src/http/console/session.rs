@@ -7,7 +7,7 @@
 //!
 //! - Tokens are signed with a key that all nodes share, and that signs nothing else.
 //! - A token is valid only for its purpose, so a link cannot serve as a cookie.
-//! - Opening a link or signing out marks the token as used, on all nodes.
+//! - Signing in with a link or signing out marks the token as used, on all nodes.
 //! - A token grants no rights of its own. Each request checks the operator's present rights.
 
 use std::sync::Arc;
@@ -18,11 +18,12 @@ use axum::{
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use esker_coord_runtime::{Error, Store};
+use esker_dashboard::internal::cookies;
 use esker_events_api::Clock;
 use esker_nostr::{Event, EventFields as _, hex};
 use hyper::{
     HeaderMap, Method, StatusCode,
-    header::{COOKIE, HeaderValue, ORIGIN, SET_COOKIE},
+    header::{HeaderValue, ORIGIN, SET_COOKIE},
     http::request::Parts,
 };
 use maud::html;
@@ -59,7 +60,7 @@ pub(super) async fn operator(site: &Site, parts: &Parts) -> Result<Operator, Box
         return Err(html::problem(StatusCode::FORBIDDEN, text).into());
     }
 
-    for token in tokens(&parts.headers) {
+    for token in cookies(&parts.headers, SESSION_COOKIE).collect::<Vec<_>>() {
         let checked = check_token(site, token, SESSION_COOKIE).await;
         if let Some((operator, _)) = checked.map_err(|error| Failed::hidden(error).into_response())? {
             return Ok(operator);
@@ -81,19 +82,6 @@ fn is_from_own_page(headers: &HeaderMap) -> bool {
         // No browser leaves out both.
         (None, None) => true,
     }
-}
-
-/// The tokens of all session cookies. There may be several, because a neighbouring domain can add one.
-fn tokens(headers: &HeaderMap) -> Vec<&str> {
-    let cookies = headers
-        .get_all(COOKIE)
-        .into_iter()
-        .filter_map(|value| value.to_str().ok());
-    let cookies = cookies.flat_map(|value| value.split(';'));
-    let cookies = cookies.filter_map(|cookie| cookie.trim().split_once('='));
-    cookies
-        .filter_map(|(name, token)| (name == SESSION_COOKIE).then_some(token))
-        .collect()
 }
 
 /// Returns the key that signs tokens. It is cached until an operator rotates it.
@@ -212,10 +200,15 @@ fn sign_in_page(site: &Site) -> Response {
     page
 }
 
-/// `POST /admin/session`: signs in with a request that the key of an operator has signed.
+/// `POST /admin/session`: signs in with a link, or with a request that the key of an operator has signed.
 pub(super) async fn sign_in(State(site): State<Arc<Site>>, request: Request) -> Page {
     let node = &site.node;
     let (parts, _) = request.into_parts();
+    let token = field(parts.uri.query().unwrap_or_default().as_bytes(), LINK_PARAMETER);
+    if !token.is_empty() {
+        return use_link(&site, &token, &parts.headers).await;
+    }
+
     let refuse = |error: &str| Ok(plain(StatusCode::FORBIDDEN, error.to_owned()));
     let signed = match SignedRequest::check(node, &parts, &[]) {
         Ok(signed) => signed,
@@ -234,24 +227,38 @@ pub(super) async fn sign_in(State(site): State<Arc<Site>>, request: Request) -> 
     begin(&site, operator, &parts.headers).await
 }
 
-/// `GET /admin/session`: signs in with a link from [`sign_in_path`].
-pub(super) async fn open_link(
-    State(site): State<Arc<Site>>,
-    RawQuery(query): RawQuery,
-    headers: HeaderMap,
-) -> Page {
+/// `GET /admin/session`: the page of a link from [`sign_in_path`]. Its script posts the link, so that a program that
+/// only fetches it for a preview does not use it up (RELAY-263).
+pub(super) async fn open_link(State(site): State<Arc<Site>>, RawQuery(query): RawQuery) -> Page {
     let token = field(query.unwrap_or_default().as_bytes(), LINK_PARAMETER);
-    if let Some((operator, id)) = check_token(&site, &token, LINK_PARAMETER)
+    if check_token(&site, &token, LINK_PARAMETER)
         .await
         .map_err(Failed::hidden)?
-        && site.node.use_token(id).await?
+        .is_none()
     {
-        return begin(&site, operator, &headers).await;
+        return Ok(invalid_link());
     }
-    Ok(html::problem(
+    let body = html! { form.card method="post" data-sign-in-link { button.main { "Sign in" } } };
+    Ok(html::public("Sign in", &site.node.settings().info(), &body))
+}
+
+async fn use_link(site: &Site, token: &str, headers: &HeaderMap) -> Page {
+    match check_token(site, token, LINK_PARAMETER)
+        .await
+        .map_err(Failed::hidden)?
+    {
+        Some((operator, id)) if site.node.use_token(id.clone()).await? => {
+            begin(site, operator, headers).await
+        }
+        _ => Ok(invalid_link()),
+    }
+}
+
+fn invalid_link() -> Response {
+    html::problem(
         StatusCode::FORBIDDEN,
         "This link works once and expires in ten minutes. Run `esker admin` on the relay's machine to get a new one.",
-    ))
+    )
 }
 
 /// Begins a session by setting its cookie.
@@ -291,7 +298,7 @@ async fn begin(site: &Site, operator: Operator, headers: &HeaderMap) -> Page {
 
 /// `POST /admin/session/end`: signs out, on every node.
 pub(super) async fn end(Console { site, headers, .. }: Console) -> Page {
-    for token in tokens(&headers) {
+    for token in cookies(&headers, SESSION_COOKIE).collect::<Vec<_>>() {
         if let Some((_, id)) = check_token(&site, token, SESSION_COOKIE).await? {
             site.node.use_token(id).await?;
         }

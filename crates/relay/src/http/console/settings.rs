@@ -13,6 +13,7 @@
 //! `form(subject, decision, fields)` renders a form, and `decide` a form with only a button. `foreign` shows text that
 //! somebody else wrote. `People` has the names with which keys are shown.
 
+pub(super) mod description;
 mod lists;
 pub(super) mod origin;
 
@@ -54,8 +55,6 @@ pub(super) async fn page(console: Console) -> Page {
         )
         .await?;
 
-    let info = settings.info();
-    let configured = &settings.rules.info;
     let has_configuration = console.is_admin() && !settings.rules.configured.is_empty();
     let body = html! {
         p.small { "A change on this page overrides the configuration, at once and on every node." }
@@ -65,9 +64,12 @@ pub(super) async fn page(console: Console) -> Page {
         }
         section.card {
             h2 { "Description" }
-            (text(&console, &people, ("name", "Name"), &info.name, &configured.name))
-            (text(&console, &people, ("description", "Description"), &info.description, &configured.description))
-            (text(&console, &people, ("icon", "Icon URL"), &info.icon, &configured.icon))
+            (description::form(&console))
+            ul.list {
+                @for ((entry, label), configured) in description::FIELDS.into_iter().zip(description::values(&settings.rules.info)) {
+                    li { (origin_row(&console, &people, (entry, &format!("{label}: ")), &format!("relay.{entry}"), configured)) }
+                }
+            }
         }
         section.card {
             h2 #access { "Access" }
@@ -83,40 +85,26 @@ pub(super) async fn page(console: Console) -> Page {
     console.page("Settings", "Settings", body).await
 }
 
-/// Shows the origin of the setting `entry` of `Subject::Relay`. An override gets a button that removes it. `key` is the
+/// Shows the origin of the setting `entry` of `Subject::Relay`, after a label. An override gets a button that removes it. `key` is the
 /// setting's name in the configuration, and `configured` is its value in the configuration.
-fn origin_row(console: &Console, people: &People, entry: &str, key: &str, configured: &str) -> Markup {
+fn origin_row(
+    console: &Console,
+    people: &People,
+    (entry, label): (&str, &str),
+    key: &str,
+    configured: &str,
+) -> Markup {
     html! {
         div.row {
             @if console.settings.stored.get(Subject::Relay, entry).is_some() {
                 span.small.grow {
-                    (origin::stored(console, people, Subject::Relay, entry)) ". The configuration says “" (foreign(&excerpt(configured, 80))) "”."
+                    (label) (origin::stored(console, people, Subject::Relay, entry)) ". The configuration says “" (foreign(&excerpt(configured, 80))) "”."
                 }
                 @if console.may(Subject::Relay, entry, Value::Text) { (decide(Subject::Relay, entry, "clear", "Use the configuration")) }
             } @else {
-                span.small { (origin::configured(console, key)) }
+                span.small { (label) (origin::configured(console, key)) }
             }
         }
-    }
-}
-
-/// Shows a text setting, as a form if the operator may change it.
-fn text(
-    console: &Console,
-    people: &People,
-    (entry, label): (&str, &str),
-    value: &str,
-    configured: &str,
-) -> Markup {
-    html! {
-        @if console.may(Subject::Relay, entry, Value::Text) {
-            (form(Subject::Relay, "text", &html! {
-                (hidden("entry", entry)) (labelled(label, &html! { input name="reason" maxlength="2000" value=(value); })) button { "Save" }
-            }))
-        } @else {
-            p { b { (label) ": " } (foreign(value)) }
-        }
-        (origin_row(console, people, entry, &format!("relay.{entry}"), configured))
     }
 }
 
@@ -154,7 +142,7 @@ fn access_row(console: &Console, people: &People, entry: &str, is_limited: bool)
             b { @if is_limited { "Only members may " (verb) " (" (members) ")" } @else { "Everyone may " (verb) } (condition) }
             @if console.may(Subject::Relay, entry, Value::Text) { (form(Subject::Relay, "text", &switch)) }
         }
-        (origin_row(console, people, entry, key, if is_configured { ALLOWED } else { ALL }))
+        (origin_row(console, people, (entry, ""), key, if is_configured { ALLOWED } else { ALL }))
     }
 }
 

@@ -8,21 +8,21 @@
 //! pairs of an HTTP status and a text. `foreign` renders text that somebody else wrote, isolated so that it cannot
 //! reorder the text around it.
 
-use axum::body::Bytes;
-use esker_coord_runtime::inspect_without_streams;
-use esker_coord_runtime::{Inspection, QueueInspection};
-use esker_dashboard::internal as dashboard;
+use axum::{body::Bytes, response::IntoResponse as _};
+use esker_coord_runtime::{Inspection, QueueInspection, engine, inspect_without_streams};
+use esker_dashboard::internal::{self as dashboard, Notice, View, refreshing};
 use hyper::StatusCode;
 use maud::{Markup, html};
 
 use super::{
-    forms::{list, see},
+    forms::{hidden, list},
     frame::{Console, Failed, Page},
 };
 use crate::{
     http::html::{ago, field, foreign, number},
     services::{
         leader::leader,
+        restart,
         status::{Health, Status},
     },
     text::excerpt,
@@ -30,20 +30,19 @@ use crate::{
 
 const FOR_ADMINS: &str = "Only relay admins may do this.";
 
+/// A status ends with its remedy, so this only guards against a huge message from another server.
+const MAX_STATUS_CHARS: usize = 10_000;
+
 /// `GET /admin/work`: the overview, or one of the dashboard's detail pages.
 pub(super) async fn page(console: Console) -> Page {
     let store = &console.site.node.coordination;
 
-    // These parameters ask for one of the dashboard's detail pages.
-    if ["queue", "search", "stream", "streams"]
-        .iter()
-        .any(|name| !console.parameter(name).is_empty())
-    {
+    if !dashboard::is_overview(console.query()) {
         if !console.is_admin() {
             return console.problem(StatusCode::FORBIDDEN, FOR_ADMINS).await;
         }
         return match dashboard::show(store, console.query()).await {
-            Ok(view) => console.page("Work", &view.title, view.body).await,
+            Ok(view) => framed(&console, view).await,
             Err(problem) => console.problem(problem.0, &problem.1).await,
         };
     }
@@ -52,8 +51,8 @@ pub(super) async fn page(console: Console) -> Page {
     let inspection = inspect_without_streams(store).await?;
     let body = if console.is_admin() {
         match dashboard::overview(store, &inspection).await {
-            Ok(view) => {
-                html! { (services(&console, &inspection).await?) (view.body) (slow_queries(&console)) }
+            Ok(overview) => {
+                html! { (services(&console, &inspection).await?) (overview) (slow_queries(&console)) }
             }
             Err(problem) => return console.problem(problem.0, &problem.1).await,
         }
@@ -61,7 +60,12 @@ pub(super) async fn page(console: Console) -> Page {
         let queue = |queue: &QueueInspection| html! { div.row { b { (foreign(&queue.name)) } span.small { (counts(queue)) } } };
         html! { h2 { "Queues" } div.card { (list(inspection.queues.iter().map(queue), "No queues.")) } p.small { "Only admins see more." } }
     };
-    console.page("Work", "Work", body).await
+    console.page("Work", "Work", refreshing("", &body)).await
+}
+
+/// Puts one of the dashboard's pages into the console's frame.
+async fn framed(console: &Console, view: View) -> Page {
+    Ok((view.status, console.page("Work", &view.title, view.body).await?).into_response())
 }
 
 /// The numbers of a queue's jobs, in words.
@@ -87,15 +91,20 @@ pub(crate) fn badge(health: Health) -> Markup {
 
 /// A row with the name, the badge and the status text of some background work.
 pub(crate) fn item(name: &str, badge: &Markup, text: &str) -> Markup {
-    html! { div.row { b { (foreign(name)) } (badge) } div.small { (foreign(&excerpt(text, 600))) } }
+    html! { div.row { b { (foreign(name)) } (badge) } div.small { (foreign(&excerpt(text, MAX_STATUS_CHARS))) } }
+}
+
+/// The button that starts a service again, without waiting for its back-off.
+pub(crate) fn restart_button(service: &str) -> Markup {
+    html! { form.line method="post" action="/admin/work" { (hidden("restart", service)) button { "Retry now" } } }
 }
 
 /// The card of each feature, and one for all other services.
 async fn services(console: &Console, inspection: &Inspection) -> Result<Markup, Failed> {
     let node = &console.site.node;
     let mut statuses = console.site.services.statuses(node, leader(inspection)).await?;
-    // The controls are the settings of the queues and the names of the paused schedules.
-    let controls = node.coordination.controls().await?;
+    // The engine's controls have the settings of the queues, and leave out the schedules (CD-11).
+    let controls = engine(&node.coordination).controls().await?;
 
     // A *panel* draws the card of one feature, such as hooks. It takes the statuses that it shows out of `statuses`.
     let panels = console.site.surface.panels.iter();
@@ -118,9 +127,22 @@ fn slow_queries(console: &Console) -> Markup {
     html! { h2 { "Slow queries" } div.card { (list(items, "None on this node.")) } }
 }
 
-/// `POST /admin/work`: a button of the dashboard's pages.
+/// `POST /admin/work`: a button of a service, or of the dashboard's pages.
 pub(super) async fn change(console: Console, form: Bytes) -> Page {
-    act(&console, &form, console.query()).await
+    let service = field(&form, "restart");
+    if service.is_empty() || !console.is_admin() {
+        return act(&console, &form, console.query()).await;
+    }
+
+    let notice = if console.site.services.can_restart(&service) {
+        restart::request(&console.site.node, &service).await?;
+        Notice::done(format!(
+            "Asked the {service} to start again. Its label shows the result."
+        ))
+    } else {
+        Notice::unchanged("the relay has no such mirror")
+    };
+    Ok(notice.redirect("/admin/work"))
 }
 
 /// `POST /admin/jobs`: retries or deletes dead jobs, which have failed permanently. Without the field `job`, it applies to
@@ -143,7 +165,10 @@ async fn act(console: &Console, form: &[u8], query: &str) -> Page {
         return console.problem(StatusCode::FORBIDDEN, FOR_ADMINS).await;
     }
     match dashboard::act(&console.site.node.coordination, form, query).await {
-        Ok(next) => Ok(see(&format!("/admin/work{next}"))),
+        Ok(outcome) => match outcome.redirect("/admin/work") {
+            Ok(redirect) => Ok(redirect),
+            Err(form) => framed(console, form).await,
+        },
         Err(problem) => console.problem(problem.0, &problem.1).await,
     }
 }

@@ -1,13 +1,14 @@
 //! The reports of clients (NIP-56), by what they are about (RELAY-63).
 //!
-//! A report's *target* is an event or a person. A report is *open* until an operator dismisses it, bans the person, or
-//! decides about the event. A *room* is a NIP-29 group, and an event's *audience* is the room to which it belongs.
+//! A report's *target* is an event, a person or a file. A report is *open* for each of its targets until an operator
+//! dismisses it there, bans the person, or decides about the event or file. A *room* is a NIP-29 group, and an event's *audience* is the room to which it belongs.
 //! `ConsoleQueries` reads the store for the web console, as one operator sees it. Its `visibility` decides which
 //! rooms that operator can see, and its `each` visits the visible events that match a filter.
 
 use std::{
     cmp::Reverse,
     collections::{HashMap, HashSet},
+    fmt,
 };
 
 use esker_events_api::{
@@ -16,18 +17,65 @@ use esker_events_api::{
 };
 use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, PublicKey};
 
-use super::ConsoleQueries;
-use crate::{kinds::REPORT, settings::Target, text::excerpt};
+use super::{
+    ConsoleQueries,
+    dismissals::{covers, dismissal_name},
+};
+use crate::{
+    kinds::REPORT,
+    node::FileFacts,
+    settings::{Subject, Target},
+    text::excerpt,
+};
 
 /// The number of newest reports that are read.
 pub(crate) const REPORTS: u64 = 1000;
 
-/// The most targets that are taken from one report.
+/// The most targets of each type that are taken from one report.
 const TARGETS: usize = 5;
 
-/// An event or a person, with the reports about it, the newest first.
+/// A thing that a report is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum ReportTarget {
+    Author(PublicKey),
+    Event(EventId),
+    /// An uploaded file, by its hash.
+    File(EventId),
+}
+
+impl ReportTarget {
+    pub(crate) fn author(self) -> Option<PublicKey> {
+        if let Self::Author(key) = self {
+            Some(key)
+        } else {
+            None
+        }
+    }
+
+    pub(crate) fn event(self) -> Option<EventId> {
+        if let Self::Event(id) = self {
+            Some(id)
+        } else {
+            None
+        }
+    }
+}
+
+/// Writes the key, id or hash in hexadecimal.
+impl fmt::Display for ReportTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Author(key) => key.fmt(f),
+            Self::Event(id) | Self::File(id) => id.fmt(f),
+        }
+    }
+}
+
+/// A target with the open reports about it, the newest first.
 pub(crate) struct Reported {
-    pub(crate) target: Target,
+    pub(crate) target: ReportTarget,
+    /// Set if the target is a file.
+    pub(crate) file: Option<FileFacts>,
     pub(crate) reports: Vec<Report>,
     /// The number of different people who have sent these reports.
     pub(crate) reporters: usize,
@@ -40,28 +88,50 @@ pub(crate) struct Report {
     /// Such as `spam`.
     pub(crate) reason: String,
     pub(crate) comment: String,
+    /// The other things that it is about.
+    pub(crate) others: Vec<ReportTarget>,
+    /// True if it is listed under a person because their reported event is gone.
+    pub(crate) is_about_missing_event: bool,
 }
 
-/// Returns what a report is about, each target with the reason. A report about an event names its author too, but is not
-/// about that person.
-pub(crate) fn targets_of(report: &Event) -> Vec<(Target, String)> {
+/// One thing that a report names.
+pub(crate) struct Mention {
+    pub(crate) target: ReportTarget,
+    pub(crate) reason: String,
+    /// The author that the report gives for an event.
+    author: Option<PublicKey>,
+}
+
+/// Returns what a report is about. A report about an event names its author too, but is not about that person.
+pub(crate) fn targets_of(report: &Event) -> Vec<Mention> {
     // Returns the targets in the tags with one name. A tag has the form `[name, target, reason]`.
-    let named = |name, read: fn(&str) -> Option<Target>| {
+    let named = |name, read: fn(&str) -> Option<ReportTarget>| {
         let tags = report.tags().filter(|tag| tag.name() == name);
-        let targets =
-            tags.filter_map(|tag| Some((read(tag.value()?)?, excerpt(tag.get(2).unwrap_or_default(), 100))));
-        targets.take(TARGETS).collect::<Vec<_>>()
+        let mentions = tags.filter_map(|tag| {
+            Some(Mention {
+                target: read(tag.value()?)?,
+                reason: excerpt(tag.get(2).unwrap_or_default(), 100),
+                author: None,
+            })
+        });
+        mentions.take(TARGETS).collect::<Vec<_>>()
     };
-    let people = named("p", |key| PublicKey::from_hex(key).map(Target::Author));
-    let mut events = named("e", |id| EventId::from_hex(id).map(Target::Event));
+    let people = named("p", |key| PublicKey::from_hex(key).map(ReportTarget::Author));
+    let mut events = named("e", |id| EventId::from_hex(id).map(ReportTarget::Event));
+    let files = named("x", |hash| {
+        EventId::from_hex(&hash.to_ascii_lowercase()).map(ReportTarget::File)
+    });
 
     // Some clients give the reason only in the author's `p` tag. `cycle` lets a single such tag serve all events.
-    for ((_, reason), (_, of_author)) in events.iter_mut().zip(people.iter().cycle()) {
-        if reason.is_empty() {
-            reason.clone_from(of_author);
+    for (event, person) in events.iter_mut().zip(people.iter().cycle()) {
+        event.author = person.target.author();
+        if event.reason.is_empty() {
+            event.reason.clone_from(&person.reason);
         }
     }
-    if events.is_empty() { people } else { events }
+    let mut mentions = if events.is_empty() { people } else { events };
+    mentions.extend(files);
+    mentions
 }
 
 impl ConsoleQueries<'_> {
@@ -108,60 +178,93 @@ impl ConsoleQueries<'_> {
         Ok(ids.len() as u64)
     }
 
-    /// The people and the stored events with open reports. Those with the most reporters come first.
+    /// The people, the stored events and the visible files with open reports. Those with the most reporters come first.
     pub(crate) async fn reports(&self) -> Result<Vec<Reported>, Error> {
-        let settings = self.relay.node.snapshot();
-        // `allows` is `None` until an operator has allowed or banned the event.
-        let is_open = |target: Target| match target {
-            Target::Author(key) => !settings.is_banned(&key),
-            Target::Event(_) => settings.stored.allows(target).is_none(),
+        let node = &self.relay.node;
+        let settings = node.snapshot();
+        let is_open = |report: EventId, target: ReportTarget| {
+            // `allows` is `None` until an operator has allowed or banned the event or file.
+            let is_judged = match target {
+                ReportTarget::Author(key) => settings.is_banned(&key),
+                ReportTarget::Event(id) | ReportTarget::File(id) => {
+                    settings.stored.allows(Target::Event(id)).is_some()
+                }
+            };
+            let decision = settings.stored.get(Subject::Event, &report.to_string());
+            !is_judged && !covers(decision, &dismissal_name(target))
         };
 
-        let mut by_target = HashMap::<Target, Vec<Report>>::new();
-        self.each(Filter::default().kinds([REPORT]).limit(REPORTS), |report| {
-            let id = report.id();
-            let by = report.pubkey();
-            // An operator dismisses a report by allowing the report event itself, so its own id must be open too.
-            for (target, reason) in targets_of(&report)
-                .into_iter()
-                .filter(|(target, _)| is_open(*target) && is_open(Target::Event(id)))
+        let mut open = Vec::new();
+        self.each(Filter::default().kinds([REPORT]).limit(REPORTS), |event| {
+            let mentions = targets_of(&event);
+            let all: Vec<_> = mentions.iter().map(|mention| mention.target).collect();
+            for Mention {
+                target,
+                reason,
+                author,
+            } in mentions
             {
-                let reports = by_target.entry(target).or_default();
-                // A report that names the same target twice counts once.
-                if reports.last().is_none_or(|last| last.id != id) {
-                    reports.push(Report {
-                        id,
-                        by,
+                if is_open(event.id(), target) {
+                    let report = Report {
+                        id: event.id(),
+                        by: event.pubkey(),
                         reason,
-                        comment: excerpt(&report.content(), 300),
-                    });
+                        comment: excerpt(&event.content(), 300),
+                        others: all.iter().copied().filter(|other| *other != target).collect(),
+                        is_about_missing_event: false,
+                    };
+                    open.push((target, author, report));
                 }
             }
         })
         .await?;
 
-        // A reported event counts only while it is stored, and the operator can see it. So `targets` begins with the
-        // people, and gets those events that a query finds.
-        let (ids, mut targets): (Vec<_>, Vec<_>) = by_target
-            .keys()
-            .copied()
-            .partition(|target| target.event().is_some());
-        let events = Filter::default().ids(ids.into_iter().filter_map(Target::event));
-        self.each(events, |event| targets.push(Target::Event(event.id())))
-            .await?;
+        // The reported events that are stored, and that the operator can see.
+        let mut stored = HashSet::new();
+        let ids = open.iter().filter_map(|(target, ..)| target.event());
+        self.each(Filter::default().ids(ids), |event| {
+            stored.insert(event.id());
+        })
+        .await?;
 
-        let reported = |target| {
-            let reports = by_target.remove(&target)?;
-            let mut keys: Vec<_> = reports.iter().map(|report| report.by).collect();
-            keys.sort_unstable();
-            keys.dedup();
-            Some(Reported {
+        let mut by_target = HashMap::<ReportTarget, Vec<Report>>::new();
+        for (mut target, author, mut report) in open {
+            // An author must not get rid of reports by deleting the event.
+            if target.event().is_some_and(|id| !stored.contains(&id)) {
+                match author.map(ReportTarget::Author) {
+                    Some(person) if is_open(report.id, person) => target = person,
+                    _ => continue,
+                }
+                report.is_about_missing_event = true;
+            }
+            let reports = by_target.entry(target).or_default();
+            // A report that names the same target twice counts once.
+            if reports.last().is_none_or(|last| last.id != report.id) {
+                reports.push(report);
+            }
+        }
+
+        let mut reported = Vec::new();
+        for (target, reports) in by_target {
+            let file = match target {
+                ReportTarget::File(hash) => match node.describe_file(hash).await? {
+                    Some(file) if !file.is_hidden => Some(file),
+                    _ => continue,
+                },
+                _ => None,
+            };
+            let reporters = reports
+                .iter()
+                .map(|report| report.by)
+                .collect::<HashSet<_>>()
+                .len();
+            reported.push(Reported {
                 target,
+                file,
                 reports,
-                reporters: keys.len(),
-            })
-        };
-        let mut reported: Vec<_> = targets.into_iter().filter_map(reported).collect();
+                reporters,
+            });
+        }
         reported.sort_by_key(|reported| (Reverse(reported.reporters), reported.target));
         Ok(reported)
     }

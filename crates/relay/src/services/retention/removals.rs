@@ -141,7 +141,12 @@ impl<'n> SuddenRemoval<'n> {
 
         let events = quarantine.size(change).await?;
         self.node
-            .publish([Record::Done { change, events, at }])
+            .publish([Record::Done {
+                change,
+                events,
+                files: 0,
+                at,
+            }])
             .await
             .map_err(engine_error)?;
         Ok(())

@@ -77,7 +77,7 @@ fn relay_10_the_latest_change_of_an_entry_can_be_undone_among_a_thousand() {
         (ban(Subject::Quarantine, &1), "purged"),
         (ban(Subject::Kind, &2), "banned"),
         (clear(Subject::Kind, &2), "lifted the ban on"),
-        (clear(Subject::Kind, &3), "cleared the decision on"),
+        (clear(Subject::Kind, &3), "reset"),
         (grant(1, "admin"), "granted"),
         (
             Change {

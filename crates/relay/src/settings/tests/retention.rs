@@ -139,11 +139,13 @@ fn relay_35_a_case_lasts_from_a_ban_until_it_is_lifted() {
     );
     // The time for an undo begins when the events are hidden.
     settings.record(Record::Done {
+        files: 0,
         change: case,
         events: 3,
         at: NOW + 5,
     });
     settings.record(Record::Done {
+        files: 0,
         change: case,
         events: 0,
         at: 0,

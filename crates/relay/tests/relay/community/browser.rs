@@ -1,10 +1,11 @@
 //! An operator's browser, without scripts: pages as text, and their forms.
 
+use esker_relay::internal::sign_in_path;
 use serde_json::json;
 
 use super::nodes::Nodes;
 use crate::{
-    administration::{ask, send},
+    administration::{ask, cookie, send},
     support::{TestRelay, key, until},
     work::sign_in,
 };
@@ -20,6 +21,16 @@ impl Browser {
             ask(nodes.relay(0), "assignrole", json!([key(seed), "moderator"])).await;
         }
         Self(sign_in(nodes.relay(0), seed).await)
+    }
+
+    /// The local admin, who has signed in with a link at the relays' present time.
+    pub(super) async fn local(nodes: &Nodes) -> Self {
+        let link = sign_in_path(nodes.node(0).coordination(), nodes.clock.clone())
+            .await
+            .unwrap();
+        Self(cookie(
+            &send(nodes.relay(0), &format!("POST {link} HTTP/1.1"), "").await.0,
+        ))
     }
 
     pub(super) async fn html(&self, relay: &TestRelay, path: &str) -> String {
@@ -46,10 +57,11 @@ impl Browser {
     /// Sends a form that must succeed, and returns the text of the page that follows.
     pub(super) async fn submit(&self, relay: &TestRelay, path: &str, form: &str) -> String {
         let (head, page) = send(relay, &format!("POST /admin{path} HTTP/1.1\r\n{}", self.0), form).await;
-        let next = head
-            .lines()
-            .find_map(|line| line.strip_prefix("location: /admin"));
-        self.read(relay, next.unwrap_or_else(|| panic!("{head}: {}", text(&page))))
+        let header = |name: &str| head.lines().find_map(|line| line.strip_prefix(name));
+        let next = header("location: /admin").unwrap_or_else(|| panic!("{head}: {}", text(&page)));
+        let notice = header("set-cookie: ").and_then(|cookie| cookie.split(';').next());
+        Self(format!("{}; {}", self.0, notice.unwrap_or_default()))
+            .read(relay, next)
             .await
     }
 

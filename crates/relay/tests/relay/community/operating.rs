@@ -38,7 +38,7 @@ async fn relay_114_an_admin_revokes_a_code_and_deletes_a_room_in_the_console(eng
         assert_eq!(moderator.post(relay, "/rooms", form).await.0, 403);
     }
     assert_eq!(admin.post(relay, "/rooms", revoke).await.0, 303);
-    assert_eq!(admin.post(relay, "/rooms", revoke).await.0, 400);
+    has(&admin.submit(relay, "/rooms", revoke).await, &["done already"]);
     has(
         &admin.read(relay, "/rooms?id=a").await,
         &["No code admits anybody."],

@@ -33,7 +33,12 @@ async fn relay_162_an_undone_deletion_brings_back_the_whole_room(engine: Engine)
     let form = form_of(&admin.html(relay, "/rooms").await, "Undo the deletion");
     assert_eq!(moderator.post(relay, "/rooms", &form).await.0, 403);
     assert_eq!(admin.post(relay, "/rooms", &form).await.0, 303);
-    assert_eq!(admin.post(relay, "/rooms", &form).await.0, 400);
+    assert!(
+        admin
+            .submit(relay, "/rooms", &form)
+            .await
+            .contains("done already")
+    );
     assert_eq!(admin.post(relay, "/rooms", "action=purge&id=a").await.0, 400);
 
     let mut bob = nodes.person(1, 2).await;

@@ -287,10 +287,28 @@ impl Model {
         }
     }
 
+    /// True if a decision is in force already. An admin's ban of an event that no ban hides yet is new.
+    pub(super) fn is_repeat(&self, by: u64, entry: Entry, value: Option<bool>) -> bool {
+        let is_shown = |event: &Event| {
+            let mut known = self.stored.iter().chain(self.held());
+            known.any(|known| known.id() == event.id()) && self.hiding(event).is_none()
+        };
+        let reaches_further = value == Some(false)
+            && self.is_admin(by)
+            && matches!(entry, Entry::Event(n) if is_shown(&self.events[n]));
+        self.decision(entry) == value && !reaches_further
+    }
+
     pub(super) async fn decide(&mut self, number: i64, by: u64, entry: Entry, value: Option<bool>) {
         let before = match value {
             Some(value) => self.decided.insert(entry, value),
             None => self.decided.remove(&entry),
+        };
+        // The undo of a repeated ban reverses the first one.
+        let is_ban = value == Some(false) && !matches!(entry, Entry::Writers | Entry::Readers);
+        let before = match self.made.iter().rfind(|made| made.entry == Some(entry)) {
+            Some(previous) if is_ban && before == value => previous.before,
+            _ => before,
         };
         self.decided_at.insert(entry, self.now);
         self.made.push(PastChange {

@@ -208,7 +208,7 @@ impl Run {
         head.starts_with("HTTP/1.1 200 ").then(|| cookie(&head))
     }
 
-    /// Sends a form of the console, which must be accepted or refused as expected. Returns the number of the change.
+    /// Sends a form of the console, which must make a change or none, as expected. Returns the number of the change.
     async fn post(
         &mut self,
         (node, by): (usize, u64),
@@ -225,7 +225,7 @@ impl Run {
         );
         let running = &self.cluster.nodes[node];
         let (head, _) = send(&running.relay, &head, form).await;
-        same(form, &head.starts_with("HTTP/1.1 303 "), &expected)?;
+        same(form, &head.contains("?done="), &expected)?;
 
         let stream = running.node.coordination().stream(SETTINGS_STREAM).unwrap();
         let records = stream.read_since(self.read_to, 1000).await.unwrap();
@@ -253,7 +253,7 @@ impl Run {
             (Some(false), _) => "deny",
         };
         let form = format!("subject={subject}&decision={decision}");
-        let expected = self.model.may_decide(by, entry, value);
+        let expected = self.model.may_decide(by, entry, value) && !self.model.is_repeat(by, entry, value);
         if let Some(number) = self.post((node, by), "change", &form, expected).await? {
             self.model.decide(number, by, entry, value).await;
         }

@@ -1,5 +1,8 @@
 //! The pages as a browser sees them, mounted in an app.
 
+mod actions;
+mod finding;
+
 use std::time::Duration;
 
 use axum::{
@@ -23,10 +26,12 @@ const ODD_QUERY: &str = "?queue=%3Cb%3Ea%26b%2F%22%3F";
 struct Browser {
     app: Router,
     cookie: String,
+    /// The latest redirect.
+    location: String,
 }
 
 impl Browser {
-    /// Sends a request, which is a POST if it has a form. Returns the status, and the redirect or else the page.
+    /// Sends a request, which is a POST if it has a form. Returns the status, and the page, or else the redirect without its notice.
     async fn send(&mut self, query: &str, form: Option<&str>, headers: &[(&str, &str)]) -> (u16, String) {
         let mut request = Request::builder()
             .uri(format!("/jobs{query}"))
@@ -44,10 +49,53 @@ impl Browser {
         let (head, body) = self.app.call(request).await.expect("an answer").into_parts();
         let text = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
         if let Some(cookie) = text("set-cookie") {
-            self.cookie = format!("other=1; {}", cookie.split(';').next().unwrap_or_default());
+            // The newest cookie of a name comes first.
+            self.cookie = format!(
+                "other=1; {}; {}",
+                cookie.split(';').next().unwrap_or_default(),
+                self.cookie
+            );
         }
         let body = String::from_utf8_lossy(&to_bytes(body, usize::MAX).await.expect("a body")).into_owned();
-        (head.status.as_u16(), text("location").map_or(body, str::to_owned))
+        self.location = text("location").map_or_default(str::to_owned);
+        let page = text("location").map(|link| {
+            link.split("notice=")
+                .next()
+                .unwrap_or_default()
+                .trim_end_matches('&')
+        });
+        (head.status.as_u16(), page.map_or(body, str::to_owned))
+    }
+
+    fn new(app: Router) -> Self {
+        Self {
+            app,
+            cookie: String::new(),
+            location: String::new(),
+        }
+    }
+
+    /// Sends a form from a page, and asserts that the next page has these texts.
+    async fn submits(&mut self, query: &str, form: &str, texts: &[&str]) -> String {
+        let (status, answer) = self.send(query, Some(form), &[]).await;
+        assert_eq!(status, 303, "{answer}");
+        self.sees(&self.location.clone(), texts).await
+    }
+
+    /// The fields that a browser sends for the first button with this label on a page.
+    async fn form(&mut self, query: &str, label: &str) -> String {
+        let page = self.send(query, None, &[]).await.1;
+        let (before, _) = page
+            .split_once(&format!(">{label}</button>"))
+            .expect("the button");
+        let (_, form) = before.rsplit_once("<form").expect("its form");
+        let fields = form.split('<').filter_map(|tag| {
+            let attribute = |name: &str| tag.split_once(&format!(" {name}=\""))?.1.split('"').next();
+            let is_sent = attribute("type") != Some("checkbox") || tag.contains(" checked");
+            let value = attribute("value").unwrap_or_default().replace(' ', "+");
+            is_sent.then_some(format!("{}={value}", attribute("name")?))
+        });
+        fields.collect::<Vec<_>>().join("&")
     }
 
     /// Returns a page, and asserts that it has these texts and no unescaped `<b>`.
@@ -74,10 +122,7 @@ async fn open(name: &str) -> (Store, Queue, Browser) {
     }));
     let sign_in = SignIn::new().expect("a key");
     let app = Router::new().nest("/jobs", sign_in.guard(pages(store.clone())));
-    let mut browser = Browser {
-        app,
-        cookie: String::new(),
-    };
+    let mut browser = Browser::new(app);
 
     assert_eq!(browser.send("", None, &[]).await.0, 403);
     assert_eq!(browser.send("?key=00", None, &[]).await.0, 403);
@@ -97,12 +142,11 @@ async fn open(name: &str) -> (Store, Queue, Browser) {
 fn open_with_clock() -> (Store, Clock, Browser) {
     let clock = Clock::manual(1000);
     let store = Store::new(MemoryEngine::open(Options { clock: clock.clone() }));
-    let browser = Browser {
-        app: Router::new()
+    let browser = Browser::new(
+        Router::new()
             .nest("/jobs/metrics", esker_dashboard::metrics(store.clone()))
             .nest("/jobs", pages(store.clone())),
-        cookie: String::new(),
-    };
+    );
     (store, clock, browser)
 }
 
@@ -219,21 +263,17 @@ async fn ci_04_an_operator_pauses_retries_and_cancels_but_another_site_does_not(
             .contains("nightly")
     );
 
-    for (action, status) in [
-        ("cancel", 409),
-        ("retry", 303),
-        ("retry", 409),
-        ("cancel", 303),
-        ("explode", 400),
+    for (action, notice) in [
+        ("cancel", "Nothing was changed"),
+        ("retry", "Retried job 1."),
+        ("retry", "Nothing was changed"),
+        ("cancel", "Cancelled job 1."),
     ] {
-        assert_eq!(
-            browser
-                .presses(&format!("action={action}&name=mails&job={id}"))
-                .await,
-            status,
-            "{action}"
-        );
+        browser
+            .submits("", &format!("action={action}&name=mails&job={id}"), &[notice])
+            .await;
     }
+    assert_eq!(browser.presses("action=explode&name=mails&job=1").await, 400);
     assert_eq!(queue.get_job(id).await.unwrap(), None);
 }
 
@@ -301,10 +341,7 @@ async fn ci_18_a_long_bulk_action_leads_to_its_progress() {
             .unwrap();
         clock.advance(1);
         queue.sweep_expired().await.unwrap();
-        let mut browser = Browser {
-            app: Router::new().nest("/jobs", pages(store)),
-            cookie: String::new(),
-        };
+        let mut browser = Browser::new(Router::new().nest("/jobs", pages(store)));
 
         // The memory engine never yields, so the task has ended when the request continues.
         let form = format!("action={action}&name=q");
@@ -332,20 +369,6 @@ async fn ci_18_a_bulk_action_continues_after_its_request_is_dropped() {
 
     tokio::task::yield_now().await;
     assert_eq!(count_dead(&store).await, 0);
-}
-
-/// The fields that a browser sends if the form for a queue's settings is saved as it is.
-fn settings_form(page: &str) -> String {
-    let (_, form) = page.split_once("Edit limits and retention").expect("the form");
-    let (form, _) = form.split_once("</form>").expect("the end of the form");
-    let fields = form.split("<input").skip(1).filter_map(|rest| {
-        let (input, _) = rest.split_once('>')?;
-        let attribute = |name: &str| input.split_once(&format!(" {name}=\""))?.1.split('"').next();
-        let is_sent = attribute("type") != Some("checkbox") || input.contains(" checked");
-        let value = attribute("value").unwrap_or_default().replace(' ', "+");
-        is_sent.then_some(format!("&{}={value}", attribute("name")?))
-    });
-    format!("action=configure{}", fields.collect::<String>())
 }
 
 #[tokio::test]
@@ -381,7 +404,7 @@ async fn ci_04_saving_the_form_as_it_is_changes_no_setting() {
     for change in std::iter::once(SettingsChange::new()).chain(changes) {
         queue.configure(change).await.unwrap();
         let before = queue.settings().await.unwrap();
-        let form = settings_form(&browser.sees("?queue=mails", &[]).await);
+        let form = browser.form("?queue=mails", "Save").await;
         assert_eq!(browser.presses(&form).await, 303, "{form}");
         assert_eq!(queue.settings().await.unwrap(), before, "{form}");
     }
@@ -880,8 +903,12 @@ async fn ci_24_a_failing_event_is_shown_with_its_error_and_skipped_after_a_quest
             &ODD_QUERY[7..]
         )
     };
-    for (offset, status) in [(3, 409), (2, 303), (2, 409)] {
-        assert_eq!(browser.presses(&form(offset)).await, status);
+    for (offset, notice) in [
+        (3, "Nothing was changed"),
+        (2, "has skipped event 2"),
+        (2, "Nothing was changed"),
+    ] {
+        browser.submits("", &form(offset), &[notice]).await;
     }
     assert_eq!(stream.get_offset("<b>billing").await.unwrap(), 2);
     assert!(!browser.sees("", &[]).await.contains("no such user"));
@@ -939,7 +966,7 @@ async fn ci_22_pages_and_metrics_stay_bounded_beside_many_streams_consumers_and_
     let metrics = browser.sees("", &lines.each_ref().map(String::as_str)).await;
     assert_eq!(metrics.matches("esker_consumer_lag_events{").count(), 100);
 
-    let (_, alerts) = include_str!("../../../../packaging/alerts.yml")
+    let (_, alerts) = include_str!("../../../../../packaging/alerts.yml")
         .split_once("name: esker-jobs")
         .unwrap();
     let words = alerts.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
