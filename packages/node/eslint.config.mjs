@@ -10,5 +10,7 @@ export default [
   { files: ['**/*.ts'], languageOptions: { parserOptions: { projectService: true, tsconfigRootDir: import.meta.dirname } } },
   // The samples' libraries are installed only for their own tests, which check their types.
   { ...typescript.configs.disableTypeChecked, files: ['**/samples/**/*.ts'] },
+  // The dashboard serves these files as one classic script.
+  { files: ['**/dashboard/src/*.js'], languageOptions: { sourceType: 'script' } },
   { files: ['**/samples/**/*.test.js'], languageOptions: { globals: globals.jest } },
 ];

@@ -38,6 +38,7 @@ mod ordinary_traffic;
 mod outages;
 mod outbound;
 mod package;
+mod pages;
 mod payload_lines;
 mod personal;
 mod platforms;
