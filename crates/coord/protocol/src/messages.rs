@@ -461,7 +461,7 @@ pub(super) enum Outgoing<'a> {
         created_at: i64,
         /// The time at which the job's schedule was due, if a schedule has enqueued it.
         boundary: Option<i64>,
-        trace_context: Option<&'a str>,
+        trace_context: Option<String>,
         #[serde(flatten)]
         keys: Keys<&'a str>,
         payload: Json,

@@ -264,12 +264,10 @@ impl Session<'_> {
                 value,
             } => to_json(&self.queue(&queue)?.send(id, &name, &value).await?),
             Request::Clear { queue, schedules } => to_json(&self.clear(&queue, schedules).await?),
-            Request::Publish { stream, payload, key } => to_json(
-                &store
-                    .stream(&stream)?
-                    .publish_with_key(key.as_deref(), payload.get().to_owned())
-                    .await?,
-            ),
+            Request::Publish { stream, payload, key } => {
+                let (stream, payload) = (store.stream(&stream)?, payload.get().to_owned());
+                to_json(&stream.publish_with_key(key.as_deref(), payload).await?)
+            }
             Request::PublishEvents(events) => to_json(&events.publish(store).await?),
             Request::Read(read) => read.answer(store, closed).await?,
             Request::Subscribe(_) | Request::More {} => unreachable!("`take_requests` has these"),

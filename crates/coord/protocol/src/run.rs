@@ -89,7 +89,7 @@ impl Forwarder<'_> {
             created_at: job.created_at,
             // The due time for which a schedule has enqueued the job, if one has.
             boundary: job.boundary,
-            trace_context: job.trace_context.as_deref(),
+            trace_context: job.trace_context.clone(),
             keys: Keys {
                 tenant: job.tenant.as_deref(),
                 serial_key: job.serial_key.as_deref(),

@@ -249,7 +249,7 @@ impl Session<'_> {
 
         while closed.run_until_cancelled(more.notified()).await.is_some()
             && let Some(batch) = closed
-                .run_until_cancelled(next_batch(&mut receiver, &self.link))
+                .run_until_cancelled(next_batch(&mut receiver, self.link))
                 .await
         {
             self.reply(tag, Ok(batch?));

@@ -144,7 +144,7 @@ pub async fn ci_29_a_page_of_large_jobs_ends_early_and_names_the_next(world: Wor
 
 pub async fn ci_29_a_long_list_is_paged_to_its_end_and_its_count_is_cut(world: World) {
     let (long, short) = (world.queue("long"), world.queue("short"));
-    let lone = short.enqueue("x").await.unwrap();
+    let single = short.enqueue("x").await.unwrap();
     let ids = long.enqueue_batch(vec!["x"; MAX_SCANNED + 1]).await.unwrap();
 
     let query = JobQuery::default().queue(&long).limit(1);
@@ -157,6 +157,6 @@ pub async fn ci_29_a_long_list_is_paged_to_its_end_and_its_count_is_cut(world: W
     let found = list(&world, JobQuery::default().queue(&short)).await;
     assert_eq!(
         (found.jobs[0].id, counts(&found), found.counts.is_cut),
-        (lone, [1, 0, 0, 0, 0], false)
+        (single, [1, 0, 0, 0, 0], false)
     );
 }

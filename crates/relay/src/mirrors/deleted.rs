@@ -75,11 +75,11 @@ async fn read(store: &dyn EventStore) -> Result<Deletions, Error> {
     let mut deletions = Deletions::new();
     let mut after = String::new();
     loop {
-        let page = store.log().states_after(BLOBS.into(), after).await?;
+        let page = store.log().states_after(BLOBS.into(), after.clone()).await?;
         let Some((last, _)) = page.last() else {
             return Ok(deletions);
         };
-        after = last.clone();
+        after.clone_from(last);
         deletions.extend(page);
     }
 }

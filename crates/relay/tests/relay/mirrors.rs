@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use esker_events_api::EventStore as _;
 use esker_nostr::{Event, EventFields, Filter, Keys};
 use esker_relay::{
     Builder, Config, Direction, Limits, Mirror, Refusal,
@@ -119,8 +120,12 @@ async fn relay_29_a_mirror_uploads_drafts_and_wallets_only_if_its_filter_names_t
         ),
     ] {
         let other = TestRelay::start();
-        let relay = TestRelay::in_memory(with_mirror(mirror(&other, Direction::Up, filter)));
-        relay.store(&events).await;
+        // An event that arrives during the first pass can be declined twice.
+        let store = Arc::new(memory());
+        store
+            .insert_batch(events.iter().cloned().map(Arc::new).collect())
+            .await;
+        let relay = TestRelay::on(with_mirror(mirror(&other, Direction::Up, filter)), store);
         shows(&relay, state).await;
         let ids = events.iter().map(EventFields::id).collect();
         assert_eq!(other.store.contains(ids).await.unwrap(), expected);

@@ -203,7 +203,7 @@ impl MemoryTransaction {
     fn change_schedules<T>(&mut self, change: impl Fn(&mut Schedules) -> T + Send + 'static) -> Result<T> {
         let answer = self.view(|state| change(&mut state.schedules))?;
         self.record(Some(channels::schedules()), move |state| {
-            drop(change(&mut state.schedules))
+            drop(change(&mut state.schedules));
         })?;
         Ok(answer)
     }

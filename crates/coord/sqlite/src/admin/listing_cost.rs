@@ -37,7 +37,7 @@ fn ci_29_a_listing_by_tenant_or_key_costs_the_same_among_more_jobs() {
     let costs = |conn: &mut Connection| {
         [JobQuery::default().tenant("b"), JobQuery::default().key("b")].map(|query| {
             steps(conn, |conn| {
-                assert_eq!(listing::list(conn, &query, NOW).unwrap().jobs.len(), 9)
+                assert_eq!(listing::list(conn, &query, NOW).unwrap().jobs.len(), 9);
             })
         })
     };

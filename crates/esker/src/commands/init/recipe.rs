@@ -263,13 +263,14 @@ impl Recipe {
         if self.purpose == Purpose::Personal {
             text +=
                 "# Ask these relays for that list. Otherwise the relay waits until your client sends it.\n";
-            text += &match &*before.personal.lookup_relays {
+            let line = match &*before.personal.lookup_relays {
                 [] => "# lookup_relays = [\"wss://relay.example.com\"]\n".to_owned(),
                 urls => format!(
                     "lookup_relays = {}\n",
                     printable_json(&serde_json::json!(urls).to_string())
                 ),
             };
+            text += &line;
         }
         text
     }

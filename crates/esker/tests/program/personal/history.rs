@@ -65,15 +65,8 @@ impl World {
         let reply = |person, content| sign(person, 1, 100, &[&owner], content);
         let deletion =
             |person, target: &Event, content| sign(person, 5, 50, &[&format!("e {}", target.id())], content);
-        let follows = |person| {
-            sign(
-                person,
-                3,
-                100,
-                &[&owner, &p(KNOWN), &p(MUTED)],
-                "a friend's follows",
-            )
-        };
+        let (known, muted) = (p(KNOWN), p(MUTED));
+        let follows = |person| sign(person, 3, 100, &[&owner, &known, &muted], "a friend's follows");
         let zap = |payer, content| {
             let request = sign(payer, 9734, 100, &[&owner], "");
             let description = format!("description {}", str::from_utf8(request.json()).unwrap());

@@ -364,7 +364,8 @@ struct HistoryPanel(Arc<Node>);
 impl HistoryPanel {
     fn take(&self, statuses: &mut Vec<Status>) -> Option<Status> {
         let index = statuses.iter().rposition(|status| status.name == NAME)?;
-        Some(statuses.remove(index)).filter(|_| is_enabled(&self.0.settings()))
+        let status = statuses.remove(index);
+        is_enabled(&self.0.settings()).then_some(status)
     }
 }
 
