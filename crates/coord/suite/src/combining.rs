@@ -315,3 +315,21 @@ pub async fn cp_07_a_job_stays_awake_for_a_step_that_has_begun_and_is_not_polled
     assert_eq!(tokio::join!(work(&jobs, handler), signal).0, (0, 1));
     assert_eq!(starts.load(SeqCst), 1);
 }
+
+pub async fn cp_01_no_step_begins_after_the_store_has_refused_a_save(world: World) {
+    let jobs = world.queue("q");
+    jobs.enqueue("x").await.unwrap();
+    let begun = AtomicUsize::new(0);
+    let handler = async |job: &Attempt| {
+        let book = async || {
+            begun.fetch_add(1, SeqCst);
+            Ok(jobs.cancel(job.id).await?)
+        };
+        assert!(job.step("book", book).await.is_err());
+        job.step("refund", async || Ok(begun.fetch_add(1, SeqCst)))
+            .await
+            .map(drop)
+    };
+    assert_eq!(jobs.work_ready(handler).await.unwrap().lost, 1);
+    assert_eq!(begun.load(SeqCst), 1);
+}

@@ -449,6 +449,7 @@ macro_rules! all_rules {
                 cp_06_a_dead_job_keeps_its_steps_and_a_cancelled_one_loses_them,
             ],
             combining: [
+                cp_01_no_step_begins_after_the_store_has_refused_a_save,
                 cp_07_any_branch_of_a_select_wakes_the_job_and_each_replay_takes_it,
                 cp_07_a_job_sleeps_or_fails_only_when_its_other_steps_have_ended,
                 cp_07_a_signal_ends_a_running_step_that_then_never_starts_again,

@@ -64,6 +64,9 @@ impl Attempt {
                     if self.stopping.is_cancelled() && !self.holds_lock() {
                         return Err(JobError::release());
                     }
+                    if self.replay().has_lost_claim {
+                        return Err(lost_claim());
+                    }
 
                     let value = encode(&call.work(Box::pin(work())).await?).map_err(lasting)?;
                     self.save(&call, &name, value).await?
@@ -226,7 +229,9 @@ impl Attempt {
 
     /// Sends a request to the store, with retries. Fails if the claim was lost.
     pub(crate) async fn act(&self, call: StepCall) -> Result<StepReply, JobError> {
-        held(self.retrying(|| self.handle.engine.step(call.clone())).await?)
+        let reply = self.retrying(|| self.handle.engine.step(call.clone())).await?;
+        self.replay().has_lost_claim |= reply == StepReply::Refused;
+        held(reply)
     }
 
     /// Like [`act`](Self::act), for a change of a step. The cache distrusts that step until the caller passes its new

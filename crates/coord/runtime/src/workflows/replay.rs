@@ -42,6 +42,8 @@ pub(crate) struct Replay {
     pub(crate) is_shared: bool,
     /// True if the run may have saved a step or spawned children. That can reset the job's count of attempts (CP-11).
     pub(crate) has_progressed: bool,
+    /// True once the store has refused the run's claim. No step begins after that (CP-01).
+    pub(crate) has_lost_claim: bool,
     /// True if a request to the store was repeated after an error. The first try may have committed, so a save that
     /// finds its step already stored may have stored it itself.
     pub(crate) has_retried: bool,

@@ -123,6 +123,8 @@ fn was_hindered(entries: &[Entry], process: ProcessId, term: &Period, timeout: D
             Event::Call(_, Delivery::Failed(_) | Delivery::AnswerLost) => failed_calls.push(entry.time),
             Event::Stopping(grace) => stop = Some(entry.time..entry.time + grace),
             Event::Crashed if entry.time <= term.end => return true,
+            // A late call has claimed the job.
+            Event::Exited(_) if entry.time <= term.start => return true,
             Event::Exited(_) if entry.time <= term.end => {
                 // After the grace period, a worker tries each write only once more.
                 let grace = stop.clone().unwrap_or(entry.time..entry.time);
