@@ -16,7 +16,7 @@ function pageAddress() {
 
 // The second click of a double click can also land on the next page.
 document.addEventListener('click', (click) => {
-  if (click.detail > 1 && click.target.closest('form button')) click.preventDefault();
+  if (click.detail > 1 && click.target.closest('form button, a')) click.preventDefault();
 });
 
 document.addEventListener('submit', (submit) => {

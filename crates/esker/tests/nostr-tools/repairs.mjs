@@ -84,6 +84,9 @@ async function aRetryHappensOnceAndEndsWell() {
 async function aDoubleClickSignalsOnce() {
   const id = await enqueue('mails', 'ask');
   await page.goto(`${home}?queue=mails&job=${id}`);
+  // The second click of a double click on the page before must not follow a link here.
+  const secondClick = (link) => link.dispatchEvent(new link.ownerDocument.defaultView.MouseEvent('click', { detail: 2, bubbles: true, cancelable: true }));
+  assert.equal(await page.getByRole('link', { name: 'Cancel…' }).evaluate(secondClick), false);
   await page.getByLabel('Value for approval').fill('true');
   await button(page, 'Signal').dblclick();
   await shows(page, `Sent the signal "approval" to job ${id}.`);

@@ -126,7 +126,10 @@ async fn all_files(console: &Console) -> Page {
         p.small { "In the order of their hashes. To find one file, paste its URL into Find." }
         div.card {
             (file_list(console, &hashes[..hashes.len().min(ROWS)], "No more files.").await?)
-            @if hashes.len() > ROWS { div.bar { a href=(console.with("after", &hashes[ROWS - 1])) { "Next" } } }
+            div.bar {
+                @if !after.is_empty() { a href=(console.with("after", "0")) { "First page" } }
+                @if hashes.len() > ROWS { a href=(console.with("after", &hashes[ROWS - 1])) { "Next" } }
+            }
         }
     };
     console.page("Files", "All files", body).await

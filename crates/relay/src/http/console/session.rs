@@ -257,7 +257,7 @@ async fn use_link(site: &Site, token: &str, headers: &HeaderMap) -> Page {
 fn invalid_link() -> Response {
     html::problem(
         StatusCode::FORBIDDEN,
-        "This link works once and expires in ten minutes. Run `esker admin` on the relay's machine to get a new one.",
+        "This link works once and expires in ten minutes. To get a new one, run the same command on the relay's machine again.",
     )
 }
 
