@@ -104,6 +104,7 @@ impl Node {
                 network.muted = keys;
             } else {
                 (network.trusted, network.follows) = (keys, last_follows(&list));
+                network.has_empty_list = network.follows.iter().all(|key| *key == owner);
             }
         }
         network

@@ -35,6 +35,8 @@ pub(crate) struct Network {
     pub(crate) muted: HashSet<KeyTail>,
     /// False while the owner follows nobody, and until the lists of the follows have been fetched once.
     pub(crate) is_known: bool,
+    /// True if the owner has a follow list that names nobody else.
+    pub(crate) has_empty_list: bool,
 }
 
 impl Network {

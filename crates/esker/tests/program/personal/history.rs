@@ -7,7 +7,7 @@ use esker_testing::postgres::Database;
 use serde_json::{Value, json};
 
 use super::{OWNER, import, init, key, p, sign};
-use crate::support::{Client, Folder, Relay, free_port, until};
+use crate::support::{Client, Folder, Relay, free_port, until, wait_for_line};
 
 const FRIENDS: [u8; 3] = [2, 3, 4];
 /// All friends follow this key.
@@ -295,4 +295,71 @@ fn relay_244_a_network_that_would_limit_nobody_stops_the_start() {
             "{done:?}"
         );
     }
+}
+
+#[test]
+fn relay_284_without_a_list_for_messages_the_read_relays_are_asked_for_gift_wraps() {
+    let source = Source::start("");
+    let owner = p(OWNER);
+    import(
+        &source.folder,
+        &[
+            sign(9, 1059, 100, &[&owner], "wrap"),
+            sign(2, 4, 100, &[&owner], "letter"),
+        ],
+    );
+    let folder = init(&[]);
+    import(
+        &folder,
+        &[sign(
+            OWNER,
+            10_002,
+            100,
+            &[&format!("r {}", source.url())],
+            "relays",
+        )],
+    );
+    let done = folder.run(&[&["sync", "--history", "--json"][..], &PRIVATE_ADDRESSES].concat());
+    let report: Value = serde_json::from_str(&done.stdout).unwrap();
+
+    folder.write("FILE", format!("{OWNER:02x}").repeat(32));
+    let command = report["message_commands"][0].as_str().unwrap().replace('\'', "");
+    folder.ok(&command.split(' ').skip(1).collect::<Vec<_>>());
+    assert_eq!(
+        stored(&folder),
+        ["letter", "relays", "wrap"].map(String::from).into()
+    );
+}
+
+#[tokio::test]
+async fn relay_285_the_health_report_and_the_log_warn_of_a_refused_relay() {
+    let source = Source::start("");
+    let private = format!("ws://127.0.0.1:{}", free_port());
+    let list = [format!("r {} write", source.url()), format!("r {private}")];
+    let folder = init(&["--lookup", source.url()]);
+    import(&folder, &[sign(OWNER, 10_002, 100, &[&list[0], &list[1]], "")]);
+
+    let mut relay = Relay::start(&folder, &[]);
+    until(async || {
+        let report = relay.request("GET /admin/health HTTP/1.1", "");
+        report.contains("1 of 2 relays complete") && report.contains("personal.allow_private_addresses")
+    })
+    .await;
+    assert!(relay.has_metric("esker_health{check=\"history\"} 1"));
+    wait_for_line(&mut relay.stderr, &private);
+}
+
+#[test]
+fn relay_286_the_report_says_that_the_follow_list_is_empty() {
+    let source = Source::start("");
+    let lists = [
+        sign(OWNER, 10_002, 100, &[&format!("r {}", source.url())], ""),
+        sign(OWNER, 3, 100, &[], ""),
+    ];
+    import(&source.folder, &lists);
+    let done = init(&[]).run(&["sync", "--history", source.url()]);
+    assert!(
+        done.stdout.contains("follow list is empty") && done.stdout.contains("`esker versions`"),
+        "{done:?}"
+    );
 }

@@ -180,12 +180,20 @@ impl Plan {
             }
         }
 
-        // Messages of NIP-04 go to the read relays, and those of NIP-17 to the relays of their own list.
+        // Messages of NIP-04 go to the read relays, and those of NIP-17 to the relays of their own list. Without such
+        // relays, clients send both to the read relays.
         let inboxes = self.entries(settings, inboxes.filter(|_| personal.fetch_history), "relay");
-        let inboxes = inboxes.into_iter().map(|(url, _)| (url, kind::GIFT_WRAP));
-        for (url, number) in inboxes.chain(read_relays.into_iter().map(|url| (url, kind::DIRECT_MESSAGE))) {
+        let at_read_relays = if inboxes.is_empty() {
+            format!("{},{}", kind::DIRECT_MESSAGE, kind::GIFT_WRAP)
+        } else {
+            kind::DIRECT_MESSAGE.to_string()
+        };
+        let inboxes = inboxes
+            .into_iter()
+            .map(|(url, _)| (url, kind::GIFT_WRAP.to_string()));
+        for (url, kinds) in inboxes.chain(read_relays.into_iter().map(|url| (url, at_read_relays.clone()))) {
             let command =
-                format!(r##"esker sync --key-file FILE '{url}' '{{"kinds":[{number}],"#p":["{owner}"]}}'"##);
+                format!(r##"esker sync --key-file FILE '{url}' '{{"kinds":[{kinds}],"#p":["{owner}"]}}'"##);
             if !self.report.message_commands.contains(&command) {
                 self.report.message_commands.push(command);
             }

@@ -7,6 +7,9 @@ use esker_nostr::text::printable;
 use esker_support::format::{counted, number};
 use serde::Serialize;
 
+const MESSAGES_HEADING: &str =
+    "private messages were not fetched; with the recipient's secret key in FILE, these commands get them:";
+
 /// How much of the history a relay has delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -33,6 +36,9 @@ pub struct RelayReport {
     pub state: RelayState,
     /// The reason for that state, or the numbers of events.
     pub detail: String,
+    /// True if it is partial only until the relay has done further work.
+    #[serde(skip)]
+    is_pending: bool,
 }
 
 /// The state of the whole history.
@@ -50,7 +56,12 @@ pub struct HistoryReport {
 impl RelayReport {
     pub(super) fn new(url: String, state: RelayState, detail: &str) -> Self {
         let detail = printable(detail);
-        Self { url, state, detail }
+        Self {
+            url,
+            state,
+            detail,
+            is_pending: false,
+        }
     }
 
     /// Describes a synchronisation. `failure` is the error with which a single run has ended.
@@ -72,10 +83,21 @@ impl RelayReport {
     /// Makes a complete relay partial if something else is missing.
     pub(super) fn lacking(self, reason: Option<&str>) -> Self {
         match reason {
-            Some(reason) if self.state == RelayState::Complete => {
+            Some(reason) if self.state == RelayState::Complete || self.is_pending => {
                 Self::new(self.url, RelayState::Partial, reason)
             }
             _ => self,
+        }
+    }
+
+    /// Like [`lacking`](Self::lacking), for something that arrives without the operator's help.
+    pub(super) fn awaiting(self, reason: Option<&str>) -> Self {
+        if self.state != RelayState::Complete || reason.is_none() {
+            return self;
+        }
+        Self {
+            is_pending: true,
+            ..self.lacking(reason)
         }
     }
 
@@ -102,6 +124,28 @@ impl HistoryReport {
                 .iter()
                 .all(|relay| relay.state == RelayState::Complete)
     }
+
+    /// True if events are missing that waiting will not bring (RELAY-285).
+    pub(super) fn needs_operator(&self) -> bool {
+        let has = |state| {
+            self.relays
+                .iter()
+                .any(|relay| relay.state == state && !relay.is_pending)
+        };
+        // A relay that is still fetching may bring the list that another lacks.
+        let has_gap = !has(RelayState::Fetching) && (has(RelayState::Partial) || !self.gaps.is_empty());
+        has_gap || has(RelayState::Refused) || has(RelayState::Unreachable)
+    }
+}
+
+/// The lines of a printed report that say what is missing, and why. Nodes share only that text.
+pub(super) fn causes(text: &str) -> impl Iterator<Item = &str> {
+    let is_healthy = |line: &str| {
+        let state = line.split_once(": ").map_or("", |(_, state)| state);
+        state.starts_with("complete (") || state.starts_with("fetching (")
+    };
+    let lines = text.lines().skip(1).take_while(|line| *line != MESSAGES_HEADING);
+    lines.filter(move |line| !is_healthy(line))
 }
 
 impl fmt::Display for RelayReport {
@@ -130,10 +174,36 @@ impl fmt::Display for HistoryReport {
         self.relays.iter().try_for_each(|relay| write!(f, "\n{relay}"))?;
         self.gaps.iter().try_for_each(|gap| write!(f, "\n{gap}"))?;
         if !self.message_commands.is_empty() {
-            f.write_str("\nprivate messages were not fetched; with the recipient's secret key in FILE, these commands get them:")?;
+            write!(f, "\n{MESSAGES_HEADING}")?;
         }
         self.message_commands
             .iter()
             .try_for_each(|command| write!(f, "\n  {command}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn relay_285_a_relay_that_is_still_at_work_needs_no_operator() {
+        use RelayState::{Complete, Fetching, Partial, Refused, Unreachable};
+        let relay = |state| RelayReport::new("wss://a.example".into(), state, "why");
+        let pending = || relay(Complete).awaiting(Some("soon"));
+        for (relays, expected) in [
+            (vec![relay(Complete), relay(Fetching), pending()], false),
+            (vec![relay(Partial), relay(Fetching)], false),
+            (vec![relay(Partial), relay(Complete)], true),
+            (vec![pending().lacking(Some("lost"))], true),
+            (vec![relay(Refused), relay(Fetching)], true),
+            (vec![relay(Unreachable), relay(Complete)], true),
+        ] {
+            let report = HistoryReport {
+                relays,
+                ..HistoryReport::default()
+            };
+            assert_eq!(report.needs_operator(), expected, "{report}");
+        }
     }
 }

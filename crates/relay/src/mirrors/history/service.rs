@@ -26,7 +26,7 @@ use tracing::Instrument as _;
 
 use super::{
     plan::{MENTIONS, Plan, Source},
-    report::{HistoryReport, RelayReport, RelayState},
+    report::{HistoryReport, RelayReport, causes},
     source::{Fetcher, SourceMirror},
 };
 use crate::{
@@ -69,11 +69,9 @@ impl Board {
         report
             .relays
             .splice(..0, self.workers.values().map(|(worker, _)| worker.report()));
-        let is_failing =
-            |relay: &RelayReport| matches!(relay.state, RelayState::Refused | RelayState::Unreachable);
         let health = if report.is_complete() {
             Health::Working
-        } else if !report.relays.is_empty() && report.relays.iter().all(is_failing) {
+        } else if report.needs_operator() {
             Health::Failing
         } else {
             Health::Lagging
@@ -132,6 +130,17 @@ async fn supervise(fetcher: &Arc<Fetcher>, board: &Mutex<Board>) -> Result<(), S
 
         let is_covered = {
             let mut board = board.lock();
+            for refused in report
+                .relays
+                .iter()
+                .filter(|relay| !board.report.relays.contains(relay))
+            {
+                tracing::warn!(
+                    url = refused.url,
+                    reason = refused.detail,
+                    "a relay of a relay list is not asked"
+                );
+            }
             board.report = report;
             board.workers.retain(|url, (worker, task)| {
                 let stays = sources.get(url) == Some(&worker.source);
@@ -244,7 +253,7 @@ impl Worker {
             .complete(report, &self.fetcher.tasks.node, &self.source)
             .lacking(lists.as_deref())
             .lacking(self.withdrawal_problem.lock().as_deref())
-            .lacking(
+            .awaiting(
                 awaits_pass
                     .then_some("a later pass fetches the mentions of keys that are new in the network"),
             )
@@ -387,9 +396,12 @@ impl Panel for HistoryPanel {
         let status = self.take(statuses)?;
         let summary = status.text.lines().next().unwrap_or_default().to_owned();
         Some(match status.health {
-            Health::Failing => Level::Warning
-                .of(NAME, summary)
-                .remedy("the console's Work page names the cause"),
+            Health::Failing => {
+                let causes: Vec<_> = causes(&status.text)
+                    .chain(["see the console's Work page"])
+                    .collect();
+                Level::Warning.of(NAME, summary).remedy(causes.join("; "))
+            }
             _ => Level::Ok.of(NAME, summary),
         })
     }

@@ -27,7 +27,10 @@ use crate::{
 /// The most follow lists of one run, which bounds the memory for those that wait to be stored.
 const LISTS_PER_RUN: usize = 200;
 
-const NETWORK_UNKNOWN: &str = "mentions wait for the owner's follow list, and for the lists of those follows";
+const NO_FOLLOW_LIST: &str = "mentions wait for the owner's follow list, and for the lists of those follows";
+const EMPTY_FOLLOW_LIST: &str = "mentions are not fetched, because the owner's follow list is empty; \
+    if a client has overwritten it, `esker versions` lists the old ones";
+const NETWORK_UNKNOWN: &str = "mentions wait for the lists of the owner's follows";
 
 /// Fetches from any source.
 pub(super) struct Fetcher {
@@ -49,16 +52,20 @@ impl SourceMirror {
     /// Adds to a report of this mirror what the synchronisation cannot know.
     pub(super) fn complete(&self, report: RelayReport, node: &Node, source: &Source) -> RelayReport {
         let settings = node.settings();
-        let is_unknown = |owner| {
-            settings
-                .networks
-                .get(owner)
-                .is_none_or(|network| !network.is_known)
-        };
-        let waits = settings.rules.personal.trust_network && source.readers.iter().any(is_unknown);
+        let mut report = report.lacking(self.shortfall.lock().as_deref());
+        for owner in source
+            .readers
+            .iter()
+            .filter(|_| settings.rules.personal.trust_network)
+        {
+            report = match settings.networks.get(owner) {
+                Some(network) if network.is_known => report,
+                Some(network) if network.has_empty_list => report.lacking(Some(EMPTY_FOLLOW_LIST)),
+                Some(network) if !network.follows.is_empty() => report.awaiting(Some(NETWORK_UNKNOWN)),
+                _ => report.lacking(Some(NO_FOLLOW_LIST)),
+            };
+        }
         report
-            .lacking(self.shortfall.lock().as_deref())
-            .lacking(waits.then_some(NETWORK_UNKNOWN))
     }
 }
 
