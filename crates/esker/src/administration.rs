@@ -20,8 +20,8 @@ use esker_events_api::{EventStore, Options, audience::held};
 use esker_events_memory::MemoryStore;
 use esker_nostr::{Filter, nip19};
 use esker_relay::internal::{
-    Administration, Change, Effect, Listed, Operator, ROOM_RECORD, Readership, Relay, Subject, author, event,
-    events_and_files,
+    Administration, Change, ChangeError, Effect, Listed, Operator, ROOM_RECORD, Readership, Relay, Subject,
+    author, event, events_and_files,
 };
 use esker_support::format::counted;
 use serde_json::json;
@@ -30,7 +30,7 @@ use crate::{
     commands::serve::policies,
     config::Config,
     context::Context,
-    exit::Exit,
+    exit::{Exit, Usage},
     output::{self, printable},
     store::{self, Access, OpenStore, Purpose, jobs_only::JobDatabase},
     table,
@@ -152,11 +152,20 @@ pub(crate) async fn access_after(
         (Ok(()), _) => Ok(Access::Announce),
         (Err(error), _) if is_jobs_only => Err(error),
         (Err(_), None) => Ok(Access::Change),
-        (Err(error), Some(file)) => Err(error.context(format!(
-            "there is no store at {}{}. A new store would refuse the command, so none was created",
-            file.display(),
-            store::missing_hint(config)
-        ))),
+        (Err(error), Some(file)) => {
+            let text = format!(
+                "{error:#}\nnote: this was tried on an empty store, because there is no store at {}{}",
+                file.display(),
+                store::missing_hint(config)
+            );
+            let is_usage =
+                error.is::<Usage>() || matches!(error.downcast_ref(), Some(ChangeError::Invalid(_)));
+            Err(if is_usage {
+                Usage(text).into()
+            } else {
+                anyhow::Error::msg(text)
+            })
+        }
     }
 }
 

@@ -169,6 +169,12 @@ impl Settings {
         self.rules.only_allowed_read && !self.given.only_allowed_read && self.limits_readers()
     }
 
+    /// True if a key is an allowed author because a former configuration named it.
+    pub(super) fn is_recorded_reader(&self, key: &PublicKey) -> bool {
+        let mut groups = self.rules.groups.iter();
+        self.given.groups.is_empty() && groups.any(|group| group.name == GROUP && group.authors.contains(key))
+    }
+
     /// True if the store was served with this limit, and the configuration does not lift it.
     fn keeps(&self, limit: AccessLimit, is_recorded: bool) -> bool {
         is_recorded && !self.rules.lifted.contains(&limit)

@@ -255,6 +255,17 @@ impl Settings {
         let Target::Author(key) = Target::of(change)? else {
             return None;
         };
+        if as_allowed
+            && self.is_recorded_reader(&key)
+            && self.stored.allows(Target::Author(key)) != Some(false)
+        {
+            return Some(
+                "the store has kept this key from the configuration that it was served with; to remove it, \
+                 list the other members in `policy.allowed_authors`, or ban it, which also hides its events"
+                    .into(),
+            );
+        }
+
         let lists = &self.rules.lists.authors;
         let (list, name, remedy) = if as_allowed {
             (&lists.allowed, "allowed", "ban")

@@ -17,6 +17,7 @@ use esker_events_sync::{Connection, Direction, Synchronisation};
 use esker_nostr::{Event, Filter, Keys, PublicKey};
 use esker_relay::internal::Administration;
 use serde_json::json;
+use tracing::{instrument::WithSubscriber as _, subscriber::NoSubscriber};
 
 use super::{describe, to_json};
 use crate::{
@@ -119,7 +120,9 @@ pub(super) async fn run(context: &Context, args: &MoveIn) -> anyhow::Result<Exit
 async fn is_closed(downloaded: &dyn EventStore, args: &MoveIn) -> anyhow::Result<bool> {
     for filter in Administration::filters_for_strangers(downloaded, &args.id).await? {
         let served: Arc<dyn EventStore> = Arc::new(MemoryStore::open(esker_events_api::Options::default()));
-        let _may_be_refused = fetch(&served, args, Some(Keys::generate()), vec![filter.clone()]).await?;
+        // A refusal of this random key is an answer, and not worth a warning.
+        let probe = fetch(&served, args, Some(Keys::generate()), vec![filter.clone()]);
+        let _may_be_refused = probe.with_subscriber(NoSubscriber::new()).await?;
         if served.count([filter].into()).await? == 0 {
             return Ok(true);
         }
