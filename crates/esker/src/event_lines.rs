@@ -6,7 +6,7 @@
 //! The change log has all events in the order of arrival, and needs no index. After a fallback, the events up to the
 //! last written position are skipped.
 
-use std::{io, path::Path, time::Duration};
+use std::{collections::HashMap, io, path::Path, time::Duration};
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
@@ -40,9 +40,15 @@ enum Pages<'s> {
     Log(Box<LogTail<&'s dyn EventStore>>, Option<Position>),
 }
 
+/// What becomes of the limits on the events' readers.
+pub(crate) enum Limits<'a> {
+    /// Each limited event has them in one more member (RELAY-209).
+    Written(&'a Readership),
+    /// They are left out, and the events that have any are counted.
+    Counted(&'a Readership, &'a mut u64),
+}
+
 /// Writes events page by page to a file, which replaces an existing one only when it is complete.
-///
-/// With a `readership`, each event has the limits on its readers in one more member (RELAY-209).
 ///
 /// It ends early at an interrupt, or when the reader of the output has closed it.
 ///
@@ -52,7 +58,7 @@ pub(crate) async fn write(
     store: &dyn EventStore,
     filters: Vec<Filter>,
     file: &Path,
-    readership: Option<&Readership>,
+    mut limits: Limits<'_>,
     progress: impl Fn(u64),
 ) -> anyhow::Result<(u64, Exit)> {
     let failed = || format!("cannot write {}", file.display());
@@ -75,7 +81,7 @@ pub(crate) async fn write(
         }
 
         let page = match &mut pages {
-            Pages::Query(query) => match query.read(|query| page(store, query, readership.is_some())).await {
+            Pages::Query(query) => match query.read(|query| page(store, query)).await {
                 Err(error) if is_damage(&error) && filters.iter().all(is_plain) => {
                     eprintln!("warning: an index is damaged, so the rest is in the order of arrival");
                     pages = Pages::Log(Box::new(LogTail::new(store, None).with_limits(PAGE)), last);
@@ -90,7 +96,7 @@ pub(crate) async fn write(
         };
 
         for event in &page {
-            if let Err(error) = output.add(&line(event, readership)) {
+            if let Err(error) = output.add(&line(event, &mut limits)) {
                 return reader_left(error, events).with_context(failed);
             }
             events += 1;
@@ -111,30 +117,36 @@ pub(crate) async fn write(
     Ok((events, if is_whole { Exit::Done } else { Exit::Partly }))
 }
 
-/// Reads a page. With `needs_rooms`, its events are in their stored form, which names their rooms.
-async fn page(store: &dyn EventStore, query: Query, needs_rooms: bool) -> Result<Page, Error> {
+/// Reads a page of events in their stored form, which names their rooms.
+async fn page(store: &dyn EventStore, query: Query) -> Result<Page, Error> {
     let stored_page = |query| audience::page(store, query, Reaches::default());
-    if !needs_rooms {
-        return store.page(query).await;
-    } else if query.filters.iter().all(|filter| filter.search.is_none()) {
+    if query.filters.iter().all(|filter| filter.search.is_none()) {
         return stored_page(query).await;
     }
 
     // A search does not return the stored form.
     let mut page = store.page(query).await?;
     let ids = page.events.drain(..).map(|json| Canonical::new(&json).id());
-    let mut found = Pager::unbudgeted(Query::new([Filter::default().ids(ids)]));
+    let ranks: HashMap<_, usize> = ids.zip(0..).collect();
+    let mut found = Pager::unbudgeted(Query::new([Filter::default().ids(ranks.keys().copied())]));
     while let Some(part) = found.read(stored_page).await? {
         page.events.extend(part.events);
     }
+    page.events
+        .sort_by_cached_key(|json| ranks.get(&Canonical::new(json).id()));
     Ok(page)
 }
 
 /// The line for an event in its stored form.
-fn line(stored: &Bytes, readership: Option<&Readership>) -> Bytes {
+fn line(stored: &Bytes, limits: &mut Limits<'_>) -> Bytes {
     let json = Event::without_audience(stored.clone());
-    let privacy = readership.map_or_default(|readership| readership.privacy_of(stored));
+    let (Limits::Written(readership) | Limits::Counted(readership, _)) = limits;
+    let privacy = readership.privacy_of(stored);
     if privacy == Privacy::default() {
+        return json;
+    }
+    if let Limits::Counted(_, limited) = limits {
+        **limited += 1;
         return json;
     }
     let limits = serde_json::to_string(&privacy).expect("limits are JSON");

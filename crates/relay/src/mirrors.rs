@@ -488,13 +488,15 @@ impl MirrorTask {
 
             // The mirror never ends by itself. Each other branch drops it, and the loop builds a new one.
             tokio::select! {
-                never = Box::pin(mirror.follow(filters)) => match never {},
+                // The commit that makes the rule active must end the mirror before it sends that commit's events.
+                biased;
                 _ = node.wait_for(is_outdated) => {}
                 _ = node.wait_for(|settings| privacy(settings) != initial_privacy) => {}
                 () = self.wait_for_private_room(&node) => {}
                 () = self.wait_for_admission(&node) => {}
                 // The rule can also become active without a change of the settings.
                 _ = changes.wait_for(|()| rule.is_active(&node.settings())), if !hides_events => {}
+                never = Box::pin(mirror.follow(filters)) => match never {},
             }
         }
     }

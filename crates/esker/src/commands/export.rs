@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::{
     administration,
     context::Context,
-    event_lines,
+    event_lines::{self, Limits},
     exit::{Exit, Usage},
     lines, progress,
     store::{self, Access, Purpose},
@@ -86,7 +86,7 @@ pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> 
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
 
     let readership = administration::readership(&context.config, store.events()).await;
-    let filters = if readership.has_rooms() {
+    let filters = if readership.hides_events() {
         filters.into_iter().map(without_records).collect()
     } else {
         filters
@@ -106,7 +106,7 @@ pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> 
         store.events().as_ref(),
         filters,
         &args.file,
-        Some(&readership),
+        Limits::Written(&readership),
         |count| {
             bar.set_position(count);
         },

@@ -31,7 +31,8 @@ left the store because a newer version or a deletion was stored after them, also
 after it has stored what it has read. To continue, run it again: events that are stored already are skipped.
 
 An event is left out if more people could read it here than where it comes from, and the exit code is then 3. That covers \
-the limits that `esker export` writes, haven's private.jsonl and chat.jsonl, and private rooms.
+the limits that `esker export` writes, haven's private.jsonl and chat.jsonl, and private rooms. Such a deletion request \
+still deletes and blocks its targets, and only its author can read it.
 
 Examples:
   esker import backup.jsonl.zst

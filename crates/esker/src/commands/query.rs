@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use crate::{
+    administration::{self, events},
     context::Context,
-    event_lines,
+    event_lines::{self, Limits},
     exit::Exit,
     store::{self, Access, Purpose},
 };
@@ -12,7 +13,8 @@ use crate::{
 /// Arguments of `query`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Prints one event per line as canonical JSON, newest first.
+Prints one event per line as canonical JSON, newest first. That includes the events that strangers may not read, and the lines do not \
+say who may read them, so an import can make them public. To move events to another store, use `esker export`.
 
 Examples:
   esker query '{\"kinds\":[1],\"limit\":10}'
@@ -29,16 +31,25 @@ pub(crate) struct QueryArgs {
 pub(crate) async fn run(context: Context, args: QueryArgs) -> anyhow::Result<Exit> {
     let filters = context.filters(&args.filters)?;
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
+    let readership = administration::readership(&context.config, store.events()).await;
+    let mut limited = 0;
     // The path `-` is standard output. Neither the progress nor the number of events is shown.
     let (_, exit) = event_lines::write(
         &context,
         store.events().as_ref(),
         filters,
         Path::new("-"),
-        None,
+        Limits::Counted(&readership, &mut limited),
         |_| (),
     )
     .await?;
     store.close().await;
+    if limited > 0 {
+        eprintln!(
+            "note: this output has {} that strangers may not read, and an import could make them public; \
+             to move events together with their limits, use `esker export`",
+            events(limited)
+        );
+    }
     Ok(exit)
 }

@@ -278,6 +278,13 @@ async fn adopt(settings: &Settings, args: &Adopt) -> anyhow::Result<()> {
             }))
         }
     };
+    for (event, author) in relay.unapplied_deletions(id).await? {
+        eprintln!(
+            "warning: a deletion by {} was not applied, because that key is not a known moderator; \
+             to apply it, run `esker delete --id {event}`",
+            nip19::npub(author)
+        );
+    }
 
     output::result(settings.json, json!({ "room": to_json(&room) }), describe(&room))?;
     if args.admin.is_some() && !args.public {

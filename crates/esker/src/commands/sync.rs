@@ -36,7 +36,8 @@ stored. It also works while a relay is serving the store. With --key-file, it al
 encrypted messages. Those, drafts and wallets are sent only if a filter lists their kinds.
 
 Only what a stranger may read is sent. An event for a room is stored only if the room takes it from a client, whatever its age. \
-Events that the other relay hides from strangers are left out if more people could read them here, unless you add --include-private.
+Events that the other relay hides from strangers are left out if more people could read them here, unless you add --include-private. \
+The key's own events outside rooms are always stored, and the report counts those that become public.
 
 With --history, it reads the relay lists of `relay.pubkey` and the allowed authors, and fetches their events and their \
 mentions from those relays, as `personal.fetch_history` does. The URL is then optional, and is asked for the lists.

@@ -1,9 +1,11 @@
 //! Events that move between stores keep their readers, and what their authors have withdrawn stays away.
 
+mod adoption;
 mod chains;
 mod downloads;
 mod imports;
 mod memberships;
+mod reserved;
 mod strangers;
 mod withdrawals;
 

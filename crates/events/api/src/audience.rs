@@ -7,6 +7,7 @@
 //!
 //! - [`Assignment`] decides the audiences of a batch, in the commit that stores the batch.
 //! - [`held`] has the replies that wait for a missing parent.
+//! - [`sealed`] has the deletion requests that only their authors read.
 //! - A [`Reach`] says in which rooms a reader's filter looks.
 //!
 //! A reply is *held* under a reserved audience while its parent is missing and may be private. An event's *stored
@@ -24,6 +25,7 @@ mod answered;
 mod assignment;
 mod half;
 pub mod held;
+pub mod sealed;
 
 use std::sync::Arc;
 

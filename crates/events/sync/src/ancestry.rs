@@ -199,7 +199,7 @@ impl Ancestry {
         if parent_count == 0 || self.is_outside_rooms(event.id()) {
             return false;
         }
-        // The store cannot hold a deletion request.
+        // A deletion request is never held.
         if event.kind() == kind::DELETION {
             return true;
         }

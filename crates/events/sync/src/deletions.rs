@@ -1,13 +1,13 @@
-//! Applies deletion requests that cannot be stored, because strangers could then read them (RELAY-194).
+//! Applies deletion requests that must not gain readers (RELAY-194, 280).
 //!
-//! A deletion request (NIP-09) that a sync receives may name events of a private room (NIP-29). Storing it would
-//! reveal them, so its targets are deleted directly instead.
+//! A deletion request (NIP-09) may name events of a private room (NIP-29), or of a closed relay. Serving it would reveal
+//! them, so it is stored *sealed*: only its author can read it.
 
 use std::sync::Arc;
 
 use esker_events_api::{
-    Address, Error, EventStore, Pager, Query, Targets,
-    audience::{self, Reach},
+    Address, Error, EventStore, Outcome, Pager, Query, Targets,
+    audience::{self, Reach, sealed},
     deletion::{blocks, may_reach},
     quarantine::{Destination, Held},
 };
@@ -15,8 +15,24 @@ use esker_nostr::{Event, EventFields as _, EventId, Filter};
 
 use crate::ancestry::{ADDRESSES_AT_ONCE, IDS_AT_ONCE, filter_for};
 
+/// Deletes a request's targets, and stores it sealed so that they cannot return.
+pub async fn store_sealed(store: &dyn EventStore, request: &Event) -> Result<(), Error> {
+    apply(store, request, &mut Vec::new()).await?;
+    if let Some(sealed) = sealed_for(store, request)
+        && let Outcome::Failed(reason) = store.insert(sealed).await
+    {
+        return Err(Error::Engine(reason.into()));
+    }
+    Ok(())
+}
+
+/// The sealed form of a request, unless the store could not hide it.
+pub(crate) fn sealed_for(store: &dyn EventStore, request: &Event) -> Option<Arc<Event>> {
+    store.audiences().and(sealed::seal(request)).map(Arc::new)
+}
+
 /// Removes the events that a request deletes from the store, and from a batch that is about to be stored.
-pub async fn apply(
+pub(crate) async fn apply(
     store: &dyn EventStore,
     request: &Event,
     batch: &mut Vec<Arc<Event>>,

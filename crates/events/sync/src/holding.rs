@@ -5,7 +5,7 @@
 //!
 //! - A reply without its parent is *marked*, so that the store holds it: only its author can read it until the parent
 //!   arrives, and shows whether it belongs to a private room.
-//! - A deletion request is stored in the private room of its targets, or else deletes them without being stored.
+//! - A deletion request is stored in the private room of its targets, or else *sealed*: only its author can read it.
 //! - Any other event is *declined* if it is *exposed*: the local store would not keep it from the same readers.
 //!
 //! A store that limits its readers exposes only the events of private rooms. The module `source` tells those from the
@@ -110,6 +110,8 @@ struct Suspects {
     public_here: HashSet<EventId>,
     /// Those that the relay no longer serves to anybody.
     removed: HashSet<EventId>,
+    /// The key's own events that anybody could read here. They are only counted (RELAY-283).
+    own: HashSet<EventId>,
 }
 
 impl HoldState {
@@ -180,6 +182,7 @@ impl ReplyMarker {
             let id = event.id();
             let is_public_here = suspects.public_here.contains(&id);
             if !is_public_here && !suspects.of_room.contains(&id) {
+                result.published.extend(suspects.own.take(&id));
                 kept.push(event);
                 continue;
             }
@@ -192,7 +195,10 @@ impl ReplyMarker {
                 Err(check) => result
                     .declined
                     .push(format!("error: cannot check whether the other relay {check}")),
-                Ok(()) if is_request => result.private_deletions += 1,
+                Ok(()) if is_request => match deletions::sealed_for(store, &event) {
+                    Some(sealed) => kept.push(sealed),
+                    None => result.unsealed_deletions += 1,
+                },
                 Ok(()) if suspects.removed.contains(&id) => result.removed_meanwhile += 1,
                 Ok(()) if kind::is_ephemeral(event.kind()) && !is_public_here => {
                     result.declined.push(EPHEMERAL_REASON.to_owned());
@@ -232,9 +238,13 @@ impl Suspects {
 
         // Any other reply has a parent that a room or a hold protects.
         let is_unprotected = is_outside_rooms || self.of_room.contains(&id);
-        let is_free = event.kind() == kind::VANISH || Some(event.pubkey()) == own_key;
-        if is_unprotected && !is_free && (exposure.to_strangers)(event) {
+        if !is_unprotected || event.kind() == kind::VANISH || !(exposure.to_strangers)(event) {
+            return;
+        }
+        if Some(event.pubkey()) != own_key {
             self.public_here.insert(id);
+        } else if !kind::is_ephemeral(event.kind()) {
+            self.own.insert(id);
         }
     }
 }
@@ -247,11 +257,12 @@ impl Checks {
         events: &[Arc<Event>],
         suspects: &mut Suspects,
     ) -> Result<(), String> {
-        let mut unserved = Unserved::of(&suspects.of_room | &suspects.public_here);
+        let mut unserved = Unserved::of(&(&suspects.of_room | &suspects.public_here) | &suspects.own);
         let served = self.as_stranger.check(events, &mut unserved).await;
         let mut checked = served.map_err(|reason| format!("serves this event to strangers: {reason}"));
         suspects.of_room.retain(|id| unserved.ids.contains(id));
         suspects.public_here.retain(|id| unserved.ids.contains(id));
+        suspects.own.retain(|id| unserved.ids.contains(id));
 
         if let Some(inspector) = self.inspector.as_mut().filter(|_| !suspects.of_room.is_empty()) {
             let inspected = Box::pin(inspector.remove_ordinary(store, events, &mut suspects.of_room)).await;

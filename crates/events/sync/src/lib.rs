@@ -74,7 +74,7 @@ pub use self::{
         handle::{ClientMirror, ClientMirrorBuilder, client_mirror},
     },
     connection::{Connection, dialer},
-    deletions::apply as apply_deletion,
+    deletions::store_sealed,
     figures::Figures,
     holding::{DECLINED_AS_PRIVATE, Exposure, HoldCriteria, HoldRule, PRIVATE_REMEDY},
     seen::Seen,

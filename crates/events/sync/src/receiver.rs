@@ -5,10 +5,15 @@
 //! the caller's check of each event; the `ReplyMarker`, which hides or drops events that may belong to a private
 //! room (a NIP-29 group); and the insert. An event that the screen or the marker drops is *declined*.
 
-use std::{collections::VecDeque, future::pending, mem, sync::Arc};
+use std::{
+    collections::{HashSet, VecDeque},
+    future::pending,
+    mem,
+    sync::Arc,
+};
 
 use esker_events_api::{Error as StoreError, EventStore, Outcome, ReasonPrefix};
-use esker_nostr::{Event, EventFields as _, kind};
+use esker_nostr::{Event, EventFields as _, EventId, kind};
 use futures_util::FutureExt as _;
 use tokio::{
     sync::oneshot,
@@ -28,9 +33,8 @@ const BATCH_EVENTS: usize = 1_000;
 const BATCH_BYTES: usize = 4 << 20;
 /// The batches that are under way at once.
 const MAX_BATCHES_IN_FLIGHT: usize = 8;
-/// The key in `Figures::not_stored` of the deletion requests that the relay hides from unauthenticated clients. Such a
-/// request may name private events, so the marker deletes its targets and does not store the request itself.
-const PRIVATE_DELETIONS: &str = "private deletion requests, applied but not stored";
+/// The key in `Figures::not_stored` of the private deletion requests that cannot be sealed, such as those dated before 1970.
+const UNSEALED_DELETIONS: &str = "private deletion requests, applied but not stored";
 /// The key in `Figures::not_stored` of the events that the relay had removed before their readers were checked.
 const REMOVED_MEANWHILE: &str = "removed at the relay meanwhile";
 
@@ -54,8 +58,10 @@ pub(crate) struct BatchResult {
     /// The reason for each declined event.
     pub(crate) declined: Vec<String>,
     /// The number of deletion requests that were applied without being stored.
-    pub(crate) private_deletions: u64,
+    pub(crate) unsealed_deletions: u64,
     pub(crate) removed_meanwhile: u64,
+    /// The key's own events that the relay hides from strangers, and that anybody can read here.
+    pub(crate) published: HashSet<EventId>,
     /// The store's answer for each event that it was given.
     outcomes: Vec<Outcome>,
 }
@@ -186,7 +192,7 @@ impl Synchronisation<'_> {
         figures.invalid += stored.invalid;
         figures.received += stored.invalid + stored.declined.len() as u64;
         for (reason, events) in [
-            (PRIVATE_DELETIONS, stored.private_deletions),
+            (UNSEALED_DELETIONS, stored.unsealed_deletions),
             (REMOVED_MEANWHILE, stored.removed_meanwhile),
         ] {
             if events > 0 {
@@ -205,6 +211,14 @@ impl Synchronisation<'_> {
                 other => *figures.not_stored.entry(other.reply().1).or_default() += 1,
             }
         }
+
+        if !stored.published.is_empty() && self.state.status.published == 0 && self.mode.is_continuous() {
+            tracing::warn!(
+                "anyone can read the key's own events here, although the other relay hides them from strangers; \
+                 to keep them private, set `policy.readers = \"allowed\"`"
+            );
+        }
+        self.state.status.published += stored.published.len() as u64;
 
         for reason in stored.declined {
             let has_warned = self.state.status.declined.contains_key(DECLINED_AS_PRIVATE);
@@ -279,6 +293,7 @@ async fn store(
     // this one is committed, and not only until it is submitted.
     let next_waits_for_commit = marker.applies_deletions();
     let accepted = Box::pin(marker.mark(&*store, accepted, &mut stored)).await?;
+    let ids: Vec<_> = accepted.iter().map(|event| event.id()).collect();
     if !accepted.is_empty() {
         // Inserts take effect in the order in which they are first polled. So one poll submits this batch, and the next
         // batch can then be released.
@@ -292,6 +307,12 @@ async fn store(
             None => insert.await,
         };
     }
+
+    let outcomes = ids.into_iter().zip(&stored.outcomes);
+    stored.published = outcomes
+        .filter(|(id, outcome)| **outcome == Outcome::Stored && stored.published.contains(id))
+        .map(|(id, _)| id)
+        .collect();
     Ok(stored)
 }
 

@@ -37,6 +37,9 @@ pub struct Status {
     /// True if a single run has continued an interrupted one. Backdated events that arrived in between are
     /// left to the next run.
     pub has_resumed: bool,
+    /// The stored events of the authenticated key that the relay hides from strangers, and that anybody can read here.
+    #[doc(hidden)]
+    pub published: u64,
     /// True if the relay has refused or withheld events until the client authenticates.
     #[doc(hidden)]
     pub needs_key: bool,

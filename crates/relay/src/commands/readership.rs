@@ -6,7 +6,7 @@ use esker_coord_memory::{MemoryEngine, Options};
 use esker_coord_runtime::Store;
 use esker_events_api::{
     EventStore,
-    audience::{self, held},
+    audience::{self, held, sealed},
 };
 use esker_events_sync::HoldRule;
 use esker_nostr::{Canonical, Event, EventFields as _, SortedList, kind};
@@ -14,8 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Administration, CommandError};
 use crate::{
-    community::Rooms,
+    community::{Rooms, rooms::rooms_of},
     error::Error,
+    kinds::ROOM_RECORD,
     mirrors::Upload,
     node::{Node, Visibility},
     settings::{AccessLimit, Setup},
@@ -35,7 +36,7 @@ pub struct Privacy {
     /// True if the event arrived in its room before its parent (RELAY-117).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     early: bool,
-    /// True for a held reply (RELAY-154).
+    /// True for a held reply (RELAY-154), and for a sealed deletion request (RELAY-280).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     held: bool,
 }
@@ -100,6 +101,11 @@ impl Readership {
 
     /// True if the store may have events that a room hides.
     pub fn has_rooms(&self) -> bool {
+        self.doubts_rooms || self.node.extensions.visibility.has_rooms(&self.node.settings())
+    }
+
+    /// Like [`has_rooms`](Self::has_rooms), and also true if the store has sealed requests or another relay's records.
+    pub fn hides_events(&self) -> bool {
         self.doubts_rooms || self.node.extensions.visibility.is_active(&self.node.settings())
     }
 
@@ -136,7 +142,7 @@ impl Readership {
         if (self.doubts_rooms || !self.is_shown(stored))
             && let Ok(event) = Event::from_canonical(stored.clone())
         {
-            privacy.held = held::is_held(&event);
+            privacy.held = held::is_held(&event) || sealed::is_sealed(&event);
             let room = event.room().or_else(|| audience::own(&event));
             privacy.room = room.filter(|_| !privacy.held).map(str::to_owned);
             privacy.early = privacy.room.is_some() && Canonical::new(stored).is_early();
@@ -158,7 +164,22 @@ impl Readership {
                 return Err(AccessLimit::Rooms);
             }
         }
-        Ok(if privacy.held { held::mark(event) } else { event })
+        if privacy.held {
+            event = sealed::seal(&event).map_or_else(|| held::mark(event), Arc::new);
+        }
+        Ok(event)
+    }
+
+    /// The reason why an import must not store an event, whoever could read it (RELAY-281, 282).
+    pub fn refusal(&self, event: &Event, privacy: &Privacy) -> Option<&'static str> {
+        if event.kind() == ROOM_RECORD {
+            return Some("blocked: a relay keeps kind 9029 for itself");
+        }
+        let ids = rooms_of(event).chain(privacy.room.as_deref());
+        let mut rooms = ids.filter_map(|id| self.node.part::<Rooms>().get(id));
+        rooms
+            .any(|room| room.erased.contains(&event.id()))
+            .then_some("blocked: a moderator has deleted this event")
     }
 
     /// The kinds that only their authors and recipients read.

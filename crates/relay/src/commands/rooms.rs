@@ -258,6 +258,11 @@ impl Administration {
         Ok(ListedRoom::new(&self.node.settings(), id, &room))
     }
 
+    /// The events that a room still has although a stored deletion (kind 9005) names them, each with that deletion's author.
+    pub async fn unapplied_deletions(&self, id: &str) -> Result<BTreeMap<EventId, PublicKey>, CommandError> {
+        Ok(crate::community::rooms::adoption::unapplied(&self.node, id).await?)
+    }
+
     /// The ids that stored events name although no room has them, each with its number of events.
     pub async fn orphaned_rooms(&self) -> Result<Vec<(String, u64)>, CommandError> {
         if !self.node.settings().rules.has_rooms {

@@ -12,6 +12,7 @@
 //! An event names its room in an `h` tag. A reply without that tag *inherits* the room of its parent, the event
 //! that it answers.
 
+pub(crate) mod adoption;
 pub(super) mod answers;
 pub(crate) mod deletion;
 pub(super) mod departures;
@@ -30,6 +31,7 @@ mod part;
 mod permissions;
 pub(super) mod references;
 mod republishing;
+mod reserved;
 mod restore;
 mod room;
 pub(super) mod service;
@@ -71,12 +73,10 @@ pub(crate) type Lookup<'l> = &'l (dyn Fn(&str) -> Option<Arc<Room>> + Sync);
 pub(crate) fn rooms_of(event: &Event) -> impl Iterator<Item = &str> {
     let named = values(event, "h").filter(|_| event.kind() != kind::GROUP_MESSAGE);
     // `event.room()` is the room under which the store has filed the event. It is inherited if the event names none
-    // itself (`audience::own`). `HELD` is no room: it marks a reply that waits for its missing parent.
-    named.chain(
-        event
-            .room()
-            .filter(|id| *id != audience::held::HELD && audience::own(event).is_none()),
-    )
+    // itself (`audience::own`). `HELD` and `SEALED` are no rooms: they keep an event to its author.
+    named.chain(event.room().filter(|id| {
+        ![audience::held::HELD, audience::sealed::SEALED].contains(id) && audience::own(event).is_none()
+    }))
 }
 
 /// Returns the first of [`rooms_of`].

@@ -54,6 +54,9 @@ pub(crate) trait VisibilityRule: Send + Sync {
     /// True if the store may have events that not everybody sees.
     fn is_active(&self, settings: &Settings) -> bool;
 
+    /// Like `is_active`, for the events of rooms and held replies alone.
+    fn has_rooms(&self, settings: &Settings) -> bool;
+
     /// A receiver that learns when the result of `is_active` may have changed.
     fn changes(&self) -> watch::Receiver<()>;
 
@@ -161,7 +164,7 @@ impl Node {
             // Hold the replies whose parent has a kind that rooms use.
             by_kind: node.extensions.visibility.has_private_rooms(),
             // Hold the replies that the other relay does not serve to strangers.
-            by_source: node.extensions.visibility.is_active(&node.settings()),
+            by_source: node.extensions.visibility.has_rooms(&node.settings()),
             exposure: (!includes_private).then(|| node.exposure()),
             // Look for parents in the unguarded store, because the download may have only a public view.
             whole_store: Some(Arc::clone(&node.store)),

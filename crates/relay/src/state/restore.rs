@@ -28,7 +28,7 @@ use std::{collections::HashSet, sync::Arc};
 use esker_events_api::{
     Change, LogTail, Outcome, PageLimits, Tailed, Targets, audience::held::settle, quarantine::Held,
 };
-use esker_events_sync::apply_deletion;
+use esker_events_sync::store_sealed;
 use esker_nostr::{Event, EventFields as _, EventId};
 
 use super::{AccessRule, access::expect_access, settings, vanish_requests};
@@ -405,7 +405,9 @@ pub(crate) async fn merge(
         // Withhold the events that more people could read in the destination than in the source.
         let is_exposed = |event: &mut Arc<Event>| {
             let mut parts = node.extensions.parts.iter();
-            event.kind() != esker_nostr::kind::VANISH && parts.any(|part| part.exposes(source, node, event))
+            event.kind() != esker_nostr::kind::VANISH
+                && !esker_events_api::audience::sealed::is_sealed(event)
+                && parts.any(|part| part.exposes(source, node, event))
         };
         let withheld: Vec<_> = events.extract_if(.., is_exposed).collect();
         let limits = |event: &Arc<Event>| {
@@ -414,12 +416,12 @@ pub(crate) async fn merge(
         merged.lacking_limit = merged.lacking_limit.or(withheld.iter().find_map(limits));
 
         let stored = store_again(node, events).await?.len();
-        // A withheld deletion request still deletes its targets.
+        // A withheld deletion request still deletes and blocks its targets.
         for request in withheld
             .iter()
             .filter(|event| event.kind() == esker_nostr::kind::DELETION)
         {
-            apply_deletion(&*node.store, request, &mut Vec::new()).await?;
+            store_sealed(&*node.store, request).await?;
         }
         let withheld = withheld.len();
         merged.merged += stored as u64;

@@ -87,6 +87,11 @@ impl Gate {
         }
     }
 
+    /// The reason why the store never takes an event.
+    pub(super) fn refusal(&self, event: &Event, privacy: &Privacy) -> Option<&'static str> {
+        self.readership.refusal(event, privacy)
+    }
+
     /// Decides about an event of the file `source`, whose line states this `privacy`.
     pub(super) fn admit(&mut self, source: &str, event: Arc<Event>, mut privacy: Privacy) -> Fate {
         let name = source.rsplit(['/', '\\']).next().unwrap_or_default();

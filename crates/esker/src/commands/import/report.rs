@@ -252,6 +252,11 @@ impl ImportObserver for Report {
             }
         };
 
+        if let Some(reason) = self.gate.refusal(&event, &privacy) {
+            *self.counts.rejected.entry(reason.to_owned()).or_default() += 1;
+            return self.refused(source, line, reason).map(|()| None);
+        }
+
         let entry = |is_skipped| Entry {
             source: source.to_string(),
             line,

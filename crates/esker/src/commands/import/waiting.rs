@@ -7,9 +7,12 @@ use std::{
 };
 
 use anyhow::bail;
-use esker_events_api::{EventStore, Outcome, Pager, Query, audience};
+use esker_events_api::{
+    EventStore, Outcome, Pager, Query,
+    audience::{self, Reaches, sealed},
+};
 use esker_events_import::ImportObserver as _;
-use esker_events_sync::apply_deletion;
+use esker_events_sync::store_sealed;
 use esker_nostr::{Event, EventFields as _, EventId, Filter, kind};
 use esker_relay::AccessLimit;
 use serde::{Deserialize, Serialize};
@@ -24,7 +27,7 @@ const AT_ONCE: usize = 500;
 pub(super) struct Entry {
     pub(super) source: String,
     pub(super) line: u64,
-    /// True for a deletion request that is left out. It waits only to delete its targets.
+    /// True for a deletion request that is left out. It waits to be sealed (RELAY-280).
     pub(super) is_skipped: bool,
 }
 
@@ -85,7 +88,7 @@ pub(super) async fn finish(store: &dyn EventStore, report: &mut Report, start: i
             }
             if event.kind() == kind::DELETION {
                 insert(store, report, &mut entries, &mut events).await?;
-                apply_deletion(store, &event, &mut Vec::new()).await?;
+                store_sealed(store, &event).await?;
             }
         }
         if events.len() >= AT_ONCE {
@@ -117,6 +120,7 @@ async fn insert(
 }
 
 /// Removes the answers to private events that this import stored before it met those events, and returns their number.
+/// Deletion requests are stored again, sealed.
 async fn remove_answers(
     store: &dyn EventStore,
     mut parents: Vec<EventId>,
@@ -128,7 +132,9 @@ async fn remove_answers(
         let filters = ['e', 'E'].map(|name| Filter::default().tag(name, ids.iter().map(ToString::to_string)));
         let mut pager = Pager::unbudgeted(Query::new(filters));
         let mut answers = Vec::new();
-        while let Some(page) = pager.page(store).await? {
+        let mut requests = Vec::new();
+        let read_page = |query| audience::page(store, query, Reaches::default());
+        while let Some(page) = pager.read(read_page).await? {
             let new = page
                 .events
                 .into_iter()
@@ -136,7 +142,12 @@ async fn remove_answers(
                 .filter(|(_, offset)| *offset > start);
             let events = new.flat_map(|(json, _)| Event::from_canonical(json));
             let is_answer = |event: &Event| audience::targets([event]).ids.iter().any(|id| ids.contains(id));
-            answers.extend(events.filter(is_answer).map(|event| event.id()));
+            for answer in events.filter(|event| is_answer(event) && !sealed::is_sealed(event)) {
+                answers.push(answer.id());
+                if answer.kind() == kind::DELETION {
+                    requests.push(answer);
+                }
+            }
         }
 
         if !answers.is_empty() {
@@ -144,6 +155,9 @@ async fn remove_answers(
                 .delete([Filter::default().ids(answers.iter().copied())].into())
                 .await?;
             parents.extend(answers);
+        }
+        for request in requests {
+            store_sealed(store, &request).await?;
         }
     }
     Ok(removed)

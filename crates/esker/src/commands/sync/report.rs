@@ -15,7 +15,7 @@ use esker_relay::internal::DECLINED_AS_PERSONAL;
 use indicatif::ProgressBar;
 use serde_json::json;
 
-use crate::{output, progress, table};
+use crate::{administration::events, output, progress, table};
 
 /// True if nothing is missing that was asked for.
 pub(super) fn is_complete(status: &Status) -> bool {
@@ -113,6 +113,7 @@ impl Report {
                 "waiting_reason": status.waiting_reason,
                 "doubts": status.doubts,
                 "held_back": status.declined_events(),
+                "published": status.published,
                 "complete": has_ended && is_complete(status),
                 "interrupted": interrupted,
             });
@@ -151,6 +152,13 @@ impl Report {
             output::line(format_args!(
                 "held back, for example: {}",
                 output::printable(&tally.example)
+            ))?;
+        }
+        if status.published > 0 {
+            output::line(format_args!(
+                "anyone can read {} of this key here that the other relay hides from strangers; \
+                 to keep them private, set `policy.readers = \"allowed\"` before you serve this store",
+                events(status.published)
             ))?;
         }
         if interrupted {

@@ -53,7 +53,8 @@ impl SyncRules {
         {
             // The store's recorded limits can still ask for rooms.
             let readership = administration::readership(config, store.events()).await;
-            without_rooms = (!obeys_rooms || !readership.has_rooms()).then_some(readership);
+            let needs_relay = obeys_rooms && readership.has_rooms() || sends && readership.hides_events();
+            without_rooms = (!needs_relay).then_some(readership);
         }
         let (readership, relay) = if let Some(readership) = without_rooms {
             (readership, None)
@@ -76,6 +77,10 @@ impl SyncRules {
             eprintln!("note: only members may read this relay, so nothing is sent without --for-member");
         }
 
+        if sends && readership.has_rooms() {
+            eprintln!("note: only what a stranger may read of the rooms is sent");
+        }
+
         let upload = Upload {
             filters: filters.clone(),
             is_for_member: args.for_member,
@@ -94,7 +99,6 @@ impl SyncRules {
             rules.down = relay.screen().await?;
             if sends {
                 (rules.events, rules.filters) = relay.public_view(rules.filters).await?;
-                eprintln!("note: only what a stranger may read of the rooms is sent");
             }
         }
         Ok((store, rules))

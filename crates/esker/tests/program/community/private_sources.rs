@@ -176,18 +176,17 @@ async fn relay_194_a_private_deletion_request_stays_in_its_room() {
     offer(&source, &[never_copied]).await;
     offer(&source, &requests).await;
 
-    let report = host.ok(&[
+    host.ok(&[
         "sync",
         "--key-file",
         "member.key",
         &source.url,
         r#"{"kinds":[5]}"#,
     ]);
-    assert!(report.contains("applied but not stored"), "{report}");
     assert_eq!(stored(&host), [0, 0]);
 
     let relay = Relay::start(&host, &[]);
-    for (reader, expected) in [(2, 1), (9, 0)] {
+    for (reader, expected) in [(2, 2), (9, 0)] {
         let mut client = Client::connect_as(&relay, &keys(reader)).await;
         assert_eq!(client.count(json!({ "kinds": [5] })).await, expected);
     }
@@ -224,7 +223,7 @@ async fn relay_194_a_mirror_fetches_declined_events_when_their_room_becomes_priv
     until(async || stored(&host) == [0, 1]).await;
     until(async || relay.has_metric("esker_health{check=\"mirrors\"} 0")).await;
 
-    // The mirror also deletes a target that strangers cannot see, by a request that it cannot store.
+    // The mirror also deletes a target that strangers cannot see, by a request that it must seal.
     let copied = sign(1, 9, &["h pond"]);
     let not_copied = sign(1, 11, &["h pond"]);
     let request = sign(
@@ -334,7 +333,7 @@ async fn relay_223_a_community_shows_no_deletion_request_of_a_private_room_to_it
     configure(&without_rooms, CLOSED);
     for (host, flags, stored) in [
         (&complete, &["--include-private"][..], "4\n"),
-        (&without_rooms, &[], "1\n"),
+        (&without_rooms, &[], "4\n"),
     ] {
         host.ok(&[&["sync", "--key-file", "member.key", url, filter], flags].concat());
         assert_eq!(host.ok(&["count", filter]), stored, "{flags:?}");
@@ -348,7 +347,7 @@ async fn relay_223_a_community_shows_no_deletion_request_of_a_private_room_to_it
         let up_to_date = format!(r#"esker_mirror_up_to_date{{mirror="1",url="{url}"}} 1"#);
         until(async || !has_mirror || relay.has_metric(&up_to_date)).await;
 
-        for (reader, expected) in [(9, 1), (2, 2)] {
+        for (reader, expected) in [(9, 1), (2, 4)] {
             let mut client = Client::connect_as(&relay, &keys(reader)).await;
             let found = client.count(json!({ "kinds": [5] })).await;
             assert_eq!(found, expected, "reader {reader}, mirror {has_mirror}");

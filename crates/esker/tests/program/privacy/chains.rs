@@ -232,7 +232,7 @@ async fn run_chains(is_closed: bool) {
                 "{chain:?}: {step:?} lost {missing:?}"
             );
 
-            // A request that has arrived also keeps its event out.
+            // A request that has arrived also keeps its event out, even if it is sealed.
             let blocked = origin
                 .withdrawn
                 .iter()

@@ -304,3 +304,58 @@ async fn relay_29_a_mirror_of_profiles_fetches_those_that_are_older_than_the_ret
         assert_eq!(stored(&ours), words(["profile"]));
     }
 }
+
+#[tokio::test]
+async fn relay_283_a_sync_counts_the_keys_own_events_that_become_public() {
+    let events = [
+        sign(READER, 1, &[], "note"),
+        sign(READER, 30_078, &["d app"], "data"),
+        sign(READER, 31_234, &["d draft"], "draft"),
+    ];
+    let closed = only_members("readers");
+    for (there, here, expected) in [
+        (&*closed, "", Some("3 events")),
+        (&*closed, "events.private_app_data = true", Some("2 events")),
+        (&*closed, &*closed, None),
+        ("policy.auth_to_read = true", "", None),
+    ] {
+        let theirs = folder(there);
+        let source = Relay::start(&theirs, &[]);
+        offer(&source, READER, &events).await;
+
+        let ours = folder(here);
+        let report = ours.ok(&["sync", "--key-file", "reader.key", &source.url]);
+        assert_eq!(stored(&ours), words(["data", "draft", "note"]));
+        let sentence = format!("anyone can read {}", expected.unwrap_or_default());
+        for text in [&*sentence, "policy.readers"] {
+            assert_eq!(report.contains(text), expected.is_some(), "{here}: {report}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn relay_286_move_in_warns_of_no_foreign_key_and_begins_a_refusal_with_its_reason() {
+    let closed = format!("rooms.enabled = true\n{}", only_members("readers"));
+    let family = folder(&closed);
+    let source = Relay::start(&family, &[]);
+    offer(&source, OWNER, &[sign(OWNER, 9007, &["h kitchen"], "")]).await;
+    let move_in = [
+        "room",
+        "move-in",
+        &source.url,
+        "kitchen",
+        "--key-file",
+        "reader.key",
+    ];
+
+    let moved = folder(&closed).run(&move_in);
+    assert!(
+        moved.code == Some(0) && !moved.stderr.contains("your key"),
+        "{moved:?}"
+    );
+    let refused = folder("rooms.enabled = true").run(&move_in);
+    assert!(
+        refused.stderr.starts_with("error: nothing was moved"),
+        "{refused:?}"
+    );
+}

@@ -96,8 +96,8 @@ fn foreign_rooms(flag: &str) -> Vec<Event> {
 fn relay_83_a_file_shows_its_private_rooms_in_any_order() {
     for is_reversed in [false, true] {
         for (flag, code, expected) in [
-            ("private", 3, words(["greeting", "note"])),
-            ("hidden", 3, words(["greeting", "note"])),
+            ("private", 3, words(["greeting", "note", "request"])),
+            ("hidden", 3, words(["greeting", "note", "request"])),
             (
                 "public",
                 0,
@@ -121,6 +121,8 @@ fn relay_83_a_file_shows_its_private_rooms_in_any_order() {
 #[tokio::test]
 async fn relay_83_a_served_store_never_has_an_answer_to_a_private_room() {
     let mut events = foreign_rooms("private");
+    // A sealed request would make the relay move the lobby's events to new offsets.
+    events.retain(|event| event.kind() != 5);
     events.push(answer(MEMBER, 1, &events[0], "thanks"));
     events.push(answer(MEMBER, 1, &sign(OWNER, 1, &[], "lost"), "orphan"));
     events.reverse();
@@ -137,15 +139,19 @@ async fn relay_83_a_served_store_never_has_an_answer_to_a_private_room() {
     store.close().await;
 }
 
-#[test]
-fn relay_83_an_answer_to_a_waiting_answer_is_left_out_too() {
+#[tokio::test]
+async fn relay_83_an_answer_to_a_waiting_answer_is_left_out_too() {
     let mut events = foreign_rooms("private");
     let reaction = sign(MEMBER, 7, &[&format!("e {}", events[2].id()), "k 9"], "like");
     events.extend([reaction.clone(), answer(OWNER, 1, &reaction, "echo")]);
     events.reverse();
     let folder = folder("");
     assert_eq!(import(&folder, lines(&events), &[]), Some(3));
-    assert_eq!(stored(&folder), words(["greeting", "note"]));
+    assert_eq!(stored(&folder), words(["greeting", "note", "request"]));
+    assert_eq!(
+        read(&Relay::start(&folder, &[]), STRANGER).await,
+        words(["greeting", "note"])
+    );
 }
 
 #[tokio::test]
@@ -201,7 +207,7 @@ async fn relay_83_a_deletion_request_that_is_left_out_still_deletes() {
         } else {
             import(&open, source.ok(&["export"]), &[])
         };
-        assert_eq!((code, stored(&open)), (Some(3), words([])), "{merges}");
+        assert_eq!((code, stored(&open)), (Some(3), words(["request"])), "{merges}");
     }
 }
 
@@ -254,4 +260,20 @@ async fn relay_231_a_restore_of_an_open_backup_keeps_a_later_limit() {
     serve_once(&folder, &["--set", "policy.readers=allowed"]).await;
     folder.ok(&["restore", "saved.db"]);
     assert_eq!(read(&Relay::start(&folder, &[]), STRANGER).await, words([]));
+}
+
+#[tokio::test]
+async fn relay_286_lifting_a_recorded_reader_says_how_to_remove_the_key() {
+    let copy = served(&only_members("readers")).await;
+    copy.write("esker.toml", "");
+    let done = copy.run(&["allow", "--lift", &super::key(MEMBER)]);
+    assert!(done.stderr.contains("`policy.allowed_authors`"), "{done:?}");
+
+    copy.write(
+        "esker.toml",
+        format!("policy.allowed_authors = '{}'", super::key(OWNER)),
+    );
+    let relay = Relay::start(&copy, &[]);
+    assert_eq!(read(&relay, OWNER).await, words(["data", "note"]));
+    assert_eq!(read(&relay, MEMBER).await, words([]));
 }

@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering::SeqCst},
 };
 
-use esker_events_api::audience::{PendingMoves, held};
+use esker_events_api::audience::{self, PendingMoves, Reach, held, sealed};
 use esker_events_sync::{Connection, Direction, Exposure, HoldCriteria, Status};
 use esker_nostr::{Event, EventFields as _, Filter, Keys};
 use esker_testing::relay::{Auth, Fault, Rate, Script, ScriptedRelay};
@@ -212,7 +212,7 @@ async fn relay_194_a_refusal_of_one_kind_declines_no_public_event_of_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn relay_194_a_deletion_request_takes_effect_but_is_stored_only_if_public() {
+async fn relay_280_a_deletion_request_takes_effect_and_is_sealed_unless_it_is_public() {
     let room = vec!["h", "pond"];
     let here = [
         tagged(9, &[vec!["h", "pond"]]),
@@ -245,14 +245,28 @@ async fn relay_194_a_deletion_request_takes_effect_but_is_stored_only_if_public(
         let (status, _) = Box::pin(download_with(&pair, anonymous, criteria)).await;
         assert_eq!(
             (status.figures.stored, status.declined_events()),
-            (public as u64, 0)
+            (requests.len() as u64, 0)
         );
+        assert_eq!(are_sealed(&pair, &requests).await, [public == 0; 5]);
         let remaining = pair.store.contains(here.iter().map(Event::id).collect()).await;
         assert_eq!(remaining.unwrap(), [false, false, false, true, true]);
     }
 }
 
-/// Downloads events that the other relay hides from strangers, and returns which are stored. Here, only `lake` is a public room.
+/// Whether each event is stored and sealed.
+async fn are_sealed(pair: &Pair, events: &[Event]) -> Vec<bool> {
+    let audiences = pair.store.audiences().unwrap();
+    let (stored, _) = audience::read(audiences, vec![Filter::default()], &Reach::ALL)
+        .await
+        .unwrap();
+    let find = |event: &Event| stored.iter().find(|own| own.id() == event.id());
+    events
+        .iter()
+        .map(|event| find(event).is_some_and(sealed::is_sealed))
+        .collect()
+}
+
+/// Downloads events that the other relay hides from strangers, and returns which are stored without a seal. Here, only `lake` is a public room.
 async fn stored_of_hidden(here: &[Event], there: &[Event]) -> Vec<bool> {
     let mut pair = Pair::new(script(|script| script.auth = Auth::OnRefusal));
     pair.keys = Some(Keys::from_seed(2));
@@ -269,14 +283,19 @@ async fn stored_of_hidden(here: &[Event], there: &[Event]) -> Vec<bool> {
         criteria,
     ))
     .await;
-    pair.store
-        .contains(there.iter().map(Event::id).collect())
-        .await
-        .unwrap()
+    are_unsealed(&pair, there).await
+}
+
+/// Whether each event is stored, and not sealed.
+pub(crate) async fn are_unsealed(pair: &Pair, events: &[Event]) -> Vec<bool> {
+    let stored = pair.store.contains(events.iter().map(Event::id).collect()).await;
+    let both = stored.unwrap().into_iter().zip(are_sealed(pair, events).await);
+    both.map(|(is_stored, is_sealed)| is_stored && !is_sealed)
+        .collect()
 }
 
 #[tokio::test(start_paused = true)]
-async fn relay_194_a_hidden_deletion_request_is_stored_only_within_one_private_room() {
+async fn relay_194_a_hidden_deletion_request_is_sealed_unless_it_is_within_one_private_room() {
     for (rooms, is_stored) in [
         (["pond", "pond"], true),
         (["pond", "well"], false),

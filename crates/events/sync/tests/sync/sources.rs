@@ -19,7 +19,7 @@ use esker_testing::{
 use serde_json::Value;
 use tokio::time::{Instant, sleep_until};
 
-use crate::holding::{close, closed_store};
+use crate::holding::{are_unsealed, close, closed_store};
 use crate::support::{MINUTE, Mirror, NOW, Pair, script};
 
 const NO_ROOMS: Option<&str> = Some(r#"{"supported_nips":[1,28,30,42]}"#);
@@ -83,9 +83,9 @@ async fn fetch_reactions(sync: &mut Synchronisation<'static>) -> Status {
     sync.status().clone()
 }
 
+/// A sealed request does not count as stored.
 async fn are_stored<const N: usize>(pair: &Pair, events: &[Event; N]) -> [bool; N] {
-    let stored = pair.store.contains(events.iter().map(Event::id).collect()).await;
-    stored.unwrap().try_into().unwrap()
+    are_unsealed(pair, events).await.try_into().unwrap()
 }
 
 /// Adds a new orphan to the source, and returns whether another run of the download stores it.
@@ -623,7 +623,7 @@ async fn relay_222_beside_a_rooms_events_a_removal_in_public_clears_no_answer() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn relay_223_a_closed_store_keeps_a_deletion_request_only_if_it_fits_one_room_or_none() {
+async fn relay_223_a_closed_store_seals_a_deletion_request_unless_it_fits_one_room_or_none() {
     let pair = closed_source(Script::default());
     let in_room = |room, name| sign(9, &[&format!("h {room}"), name]).with_audience(room, None, false);
     let targets = [

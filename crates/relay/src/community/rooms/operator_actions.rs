@@ -230,7 +230,10 @@ pub(crate) async fn adopt(
     };
 
     let edits = [Edit::About(about), Edit::Person(admin.to_string(), person)];
-    let edits = edits.map(|edit| (id.to_owned(), edit)).to_vec();
+    let edits = edits
+        .into_iter()
+        .chain(super::adoption::erasures(node, id, admin).await?);
+    let edits: Vec<_> = edits.map(|edit| (id.to_owned(), edit)).collect();
     let record = draft.edit(edits.clone());
     let notices = draft.confirm(&edits, &record);
 

@@ -36,7 +36,7 @@ use esker_nostr::{Event, EventFields, EventId, Filter, Keys, PublicKey};
 use parking_lot::RwLock;
 use tokio::sync::{Mutex, watch};
 
-use super::{Edit, Edits, Flag, Room, Standing, held::HeldAuthors, loading};
+use super::{Edit, Edits, Flag, Room, Standing, held::HeldAuthors, loading, reserved::ReservedEvents};
 use crate::{kinds::ROOM_RECORD, node::Node, settings::Settings, tags::values};
 
 /// The number of records that one query of `Rooms::read` asks for: in the first query, and in each further one.
@@ -55,6 +55,7 @@ pub(crate) struct Rooms {
     pub(super) orphans: super::orphans::Orphans,
     /// The authors of held replies.
     pub(super) held_authors: HeldAuthors,
+    pub(super) reserved: ReservedEvents,
     state: RwLock<RoomsState>,
     /// True once this node has seen any record.
     has_records: AtomicBool,
@@ -189,8 +190,13 @@ impl Rooms {
         self.has_records.load(SeqCst)
     }
 
-    /// True if the store may have events of rooms that not everybody sees.
+    /// True if the store may have events that not everybody sees.
     pub(super) fn is_active(&self, settings: &Settings) -> bool {
+        self.are_in_use(settings) || self.reserved.has_any()
+    }
+
+    /// True if the store may have events of rooms that not everybody sees.
+    pub(super) fn are_in_use(&self, settings: &Settings) -> bool {
         self.has_records() || settings.hides_unknown_rooms() || self.held_authors.has_any()
     }
 
@@ -310,7 +316,8 @@ impl Rooms {
     /// so that a removed member gets no later event.
     pub(crate) fn observe(&self, changes: &[Change]) {
         // The authors of held replies follow the same commits.
-        if self.held_authors.observe(changes) {
+        let has_first_held = self.held_authors.observe(changes);
+        if self.reserved.observe(changes) || has_first_held {
             self.news.send_replace(());
         }
 
@@ -356,6 +363,7 @@ impl Rooms {
 
     /// Applies the records that any node has stored so far.
     pub(crate) async fn read(&self, node: &Node) -> Result<(), Error> {
+        Box::pin(self.reserved.load(&*node.store)).await?;
         let Some(own) = node.settings().own_key else {
             return Ok(());
         };

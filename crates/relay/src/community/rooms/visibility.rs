@@ -11,6 +11,7 @@
 //!   event that it replies to (*answers*). An event without an audience is *public*.
 //! - A reply is *held*, so that only its author can read it, while its parent is missing and may belong to a private
 //!   room. Its audience is `HELD`.
+//! - A *sealed* deletion request, whose audience is `SEALED`, is also read only by its author.
 //! - A `Viewer` is a reader with its authenticated keys. Its `is_host` is true if this relay has rooms switched on, and
 //!   its `guest_of` has the rooms that it reads like a member, whatever its keys.
 //! - A *record* is an event in which the relay stores a change of its rooms. A *list* is a replaceable event in which
@@ -23,7 +24,7 @@ use std::sync::Arc;
 
 use esker_events_api::{
     BoxFuture, Error,
-    audience::{Among, Name, Reach, held::HELD},
+    audience::{Among, Name, Reach, held::HELD, sealed::SEALED},
 };
 use esker_nostr::{Canonical, Event, EventFields, Filter, SortedList, kind};
 use tokio::sync::watch;
@@ -91,15 +92,15 @@ fn rank_to_read(viewer: &Viewer, room: &Room, event: Canonical<'_>) -> Option<Ra
 }
 
 impl RoomVisibility {
-    /// Returns `false` if rooms are switched off, and the store has neither records nor held replies. Every event is
-    /// visible then.
+    /// Returns `false` if rooms are switched off, and the store has neither records nor held replies. No room hides an
+    /// event then.
     fn is_needed(&self, viewer: &Viewer) -> bool {
         viewer.is_host || self.0.has_records() || self.0.held_authors.has_any()
     }
 
     /// Returns `true` if a viewer sees an event as part of the room `id`.
     fn sees_in(&self, viewer: &Viewer, id: &str, event: Canonical<'_>) -> bool {
-        if id == HELD {
+        if id == HELD || id == SEALED {
             return viewer.keys.contains(&event.pubkey());
         }
         self.0.ask(id, |room| match room {
@@ -164,6 +165,10 @@ impl VisibilityRule for RoomVisibility {
         self.0.is_active(settings)
     }
 
+    fn has_rooms(&self, settings: &Settings) -> bool {
+        self.0.are_in_use(settings)
+    }
+
     fn changes(&self) -> watch::Receiver<()> {
         self.0.news.subscribe()
     }
@@ -179,7 +184,7 @@ impl VisibilityRule for RoomVisibility {
     }
 
     fn sees(&self, viewer: &Viewer, event: Canonical<'_>) -> bool {
-        if !self.is_needed(viewer) {
+        if !self.is_needed(viewer) && !self.0.reserved.has_any() {
             return true;
         }
         match event.kind() {
@@ -247,7 +252,7 @@ impl VisibilityRule for RoomVisibility {
         };
 
         // Beyond the readable rooms, a reader sees three things: the events about their own keys (`Name::Person`), the
-        // rooms' metadata, and their own held replies. Each is added only if the filter can match it. The metadata is
+        // rooms' metadata, and their own held replies and sealed requests. Each is added only if the filter can match it. The metadata is
         // signed by the relay, and neither it nor a held reply has an `h` tag.
         let own_key = self.0.own_key.get().filter(|_| self.0.has_records());
         let is_by_relay =
@@ -256,6 +261,10 @@ impl VisibilityRule for RoomVisibility {
         let has_held = asked.is_none() && self.0.held_authors.has_one_of(&viewer.keys);
         let others = viewer.keys.iter().copied().map(Name::Person).chain(metadata);
         let others = others.chain(has_held.then_some(Name::Room(HELD)));
+        let has_sealed = self.0.reserved.has_sealed()
+            && !viewer.keys.is_empty()
+            && kinds.is_none_or(|kinds| kinds.contains(&kind::DELETION));
+        let others = others.chain(has_sealed.then_some(Name::Room(SEALED)));
         let others = others.filter(|name| name.may_have(kinds)).map(Into::into);
 
         let names: SortedList<_> = names.iter().cloned().chain(others).collect();
