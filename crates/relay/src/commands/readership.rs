@@ -16,7 +16,7 @@ use super::{Administration, CommandError};
 use crate::{
     community::{Rooms, rooms::rooms_of},
     error::Error,
-    kinds::ROOM_RECORD,
+    kinds::{CREATE_INVITE, JOIN_ROOM, ROOM_RECORD},
     mirrors::Upload,
     node::{Node, Visibility},
     settings::{AccessLimit, Setup},
@@ -122,6 +122,14 @@ impl Readership {
     /// True if a room is known to keep this event from strangers.
     pub fn hides(&self, event: &Event) -> bool {
         !self.doubts_rooms && !self.is_shown(event.stored())
+    }
+
+    /// True if the event has the code of a room's invite, and strangers could read it here (RELAY-281).
+    pub fn reveals_code(&self, event: &Event) -> bool {
+        matches!(event.kind(), CREATE_INVITE | JOIN_ROOM)
+            && event.tags().any(|tag| tag.name() == "code")
+            && !self.is_closed()
+            && !self.hides(event)
     }
 
     fn is_shown(&self, stored: &[u8]) -> bool {

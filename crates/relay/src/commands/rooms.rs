@@ -505,7 +505,8 @@ impl Administration {
             events: &events,
         };
         let known = draft.get(id);
-        let mut edits = import.edits().map_err(CommandError::InvalidGroup)?;
+        let edits = import.edits().map_err(CommandError::InvalidGroup)?;
+        let mut edits = crate::community::rooms::adoption::within_room(node, id, edits).await?;
         // The first edit is always the room's description.
         if let Some(Edit::About(about)) = edits.first_mut() {
             about.adopted_at = Some(draft.now);

@@ -104,6 +104,9 @@ impl Gate {
             Err(_) if self.includes_private => event,
             Err(limit) => return Fate::Skip(limit),
         };
+        if !self.includes_private && self.readership.reveals_code(&event) {
+            return Fate::Skip(AccessLimit::Rooms);
+        }
         if let Some(id) = &privacy.room {
             let room = self.rooms.entry(id.as_str().into()).or_default();
             room.was_private = true;

@@ -60,3 +60,28 @@ async fn relay_282_an_import_does_not_store_what_a_moderator_has_deleted() {
     assert!(done.stdout.contains("a moderator has deleted"), "{done:?}");
     assert_eq!(stored(&ours), words([]));
 }
+
+#[test]
+fn relay_282_another_relays_moderator_deletes_nothing_outside_the_room() {
+    let (message, note) = (
+        sign(READER, 9, &["h pond"], "message"),
+        sign(OWNER, 1, &[], "note"),
+    );
+    let room = [
+        sign(STRANGER, 39_000, &["d pond"], ""),
+        sign(
+            STRANGER,
+            39_001,
+            &["d pond", &format!("p {} admin", key(STRANGER))],
+            "",
+        ),
+        deletion(STRANGER, &message),
+        deletion(STRANGER, &note),
+    ];
+    let ours = folder("rooms.enabled = true");
+    ours.pipe(&["import", "-"], &lines(room.iter().chain([&message, &note])));
+
+    ours.ok(&["room", "adopt", "pond", "--relay-key", &key(STRANGER)]);
+    let is_stored = |event: &Event| ours.ok(&["count", &format!(r#"{{"ids":["{}"]}}"#, event.id())]) == "1\n";
+    assert_eq!([is_stored(&message), is_stored(&note)], [false, true]);
+}

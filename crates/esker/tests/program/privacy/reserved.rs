@@ -179,3 +179,17 @@ fn relay_281_query_says_when_it_prints_what_strangers_may_not_read() {
         assert_eq!(done.stderr.contains("`esker export`"), has_note, "{done:?}");
     }
 }
+
+#[test]
+fn relay_281_an_import_publishes_no_code_of_an_invite() {
+    let events = [
+        sign(OWNER, 9009, &["h pond", "code secret"], ""),
+        sign(MEMBER, 9021, &["h pond", "code secret"], ""),
+        sign(READER, 9021, &["h pond"], ""),
+    ];
+    for (configuration, count) in [(String::new(), "1\n"), (only_members("readers"), "3\n")] {
+        let ours = folder(&configuration);
+        ours.pipe(&["import", "-"], &lines(&events));
+        assert_eq!(ours.ok(&["count"]), count);
+    }
+}

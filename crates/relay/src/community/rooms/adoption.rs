@@ -23,21 +23,26 @@ pub(super) async fn erasures(node: &Node, id: &str, admin: PublicKey) -> Result<
     let moderators = import.moderators();
     let settings = node.snapshot();
     let counts = |key| moderators.contains(&key) || settings.is_admin(Operator::Key(key));
-    let mut targets = targets_of(events.iter().filter(|event| counts(event.pubkey())));
+    let targets = targets_of(events.iter().filter(|event| counts(event.pubkey())));
+    let edits = targets.keys().map(|target| Edit::Erase(target.to_string()));
+    within_room(node, id, edits.collect()).await
+}
 
-    // Moderation reaches only the events of its own room.
-    let is_inside = stored_in_room(node, id, &targets).await?;
-    targets.retain(|target, _| is_inside.get(target) != Some(&false));
-    Ok(targets
-        .keys()
-        .map(|target| Edit::Erase(target.to_string()))
-        .collect())
+/// Drops the edits that would erase a stored event outside the room, which no moderator may do.
+pub(crate) async fn within_room(node: &Node, id: &str, mut edits: Vec<Edit>) -> Result<Vec<Edit>, Error> {
+    let target_of = |edit: &Edit| match edit {
+        Edit::Erase(target) => EventId::from_hex(target),
+        _ => None,
+    };
+    let is_inside = stored_in_room(node, id, edits.iter().filter_map(target_of).collect()).await?;
+    edits.retain(|edit| target_of(edit).is_none_or(|target| is_inside.get(&target) != Some(&false)));
+    Ok(edits)
 }
 
 /// Returns the events that a room still has although a stored deletion names them, each with that deletion's author.
 pub(crate) async fn unapplied(node: &Node, id: &str) -> Result<BTreeMap<EventId, PublicKey>, Error> {
     let mut targets = targets_of(events_of(node, id, &[DELETE_EVENT]).await?.iter());
-    let is_inside = stored_in_room(node, id, &targets).await?;
+    let is_inside = stored_in_room(node, id, targets.keys().copied().collect()).await?;
     targets.retain(|target, _| is_inside.get(target) == Some(&true));
     Ok(targets)
 }
@@ -66,10 +71,9 @@ fn targets_of<'e>(events: impl Iterator<Item = &'e Event>) -> BTreeMap<EventId, 
 async fn stored_in_room(
     node: &Node,
     id: &str,
-    targets: &BTreeMap<EventId, PublicKey>,
+    targets: Vec<EventId>,
 ) -> Result<HashMap<EventId, bool>, Error> {
     let mut is_inside = HashMap::new();
-    let targets: Vec<_> = targets.keys().copied().collect();
     for part in targets.chunks(VALUES_AT_ONCE) {
         let stored = with_audiences(&*node.store, Filter::default().ids(part.to_vec())).await?;
         is_inside.extend(
