@@ -67,7 +67,7 @@ pub(crate) async fn run(program: &dyn Program, mut args: TenantsArgs) -> anyhow:
         figures.latency(&name, listed.time_listings(tenants, time).await?);
     }
 
-    for backlog in [0, args.backlog / 100, args.backlog] {
+    for backlog in [0, args.backlog] {
         let name = format!(
             "enqueue to start beside a backlog of {}",
             table::number(backlog as u64)

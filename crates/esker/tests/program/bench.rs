@@ -428,7 +428,7 @@ fn tenants_measures_listings_and_the_wait_beside_a_backlog() {
     let arguments = "bench tenants --jobs 200,400 --backlog 300 --seconds 0.1";
     let figures = Folder::new().json(&arguments.split(' ').collect::<Vec<_>>());
     let figures = figures["figures"].as_array().unwrap();
-    assert_eq!(figures.len(), 2 + 3);
+    assert_eq!(figures.len(), 2 + 2);
     assert!(
         figures.iter().all(|figure| figure["p50_ms"].as_f64() > Some(0.0)),
         "{figures:?}"

@@ -43,7 +43,7 @@ impl ReservedEvents {
         for change in changes {
             match change {
                 Change::Accepted(new) if new.event.kind() == ROOM_RECORD => {
-                    self.has_records.store(true, SeqCst)
+                    self.has_records.store(true, SeqCst);
                 }
                 Change::Accepted(new) if sealed::is_sealed(&new.event) => self.has_sealed.store(true, SeqCst),
                 _ => {}
