@@ -55,10 +55,14 @@ def test_cj_25_a_batch_equals_single_enqueues(world, connection, has_own_options
     calls = [{"number": 10**30 + number, "text": '50% é ? \\ " \0'} for number in range(len(OPTIONS))]
     options = OPTIONS if has_own_options else [{}] * len(calls)
     single = world.app.queue("single", **shared).using(connection)
-    expected = [single.using(**own).enqueue(**call).id for call, own in zip(calls, options, strict=True)]
+    jobs = [single.using(**own).enqueue(**call) for call, own in zip(calls, options, strict=True)]
+    expected = stored(world, [job.id for job in jobs])
+    # Both queues share their serial keys and tenants.
+    for job in jobs:
+        job.cancel()
     bulk = world.app.queue("bulk", **shared).using(connection)
     ids = bulk.enqueue_many(iter(calls), options=options if has_own_options else None)
-    assert stored(world, ids) == stored(world, expected)
+    assert stored(world, ids) == expected
     assert json.loads(stored(world, ids)[-1][0]) == calls[-1]
     assert bulk.enqueue_many([]) == []
 

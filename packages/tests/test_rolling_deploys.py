@@ -249,7 +249,7 @@ def test_work_32_the_dashboard_says_that_the_code_has_another_limit(on_sqlite):
             connection.request("POST" if form else "GET", path, form, headers)
             response = connection.getresponse()
             if cookie := response.getheader("Set-Cookie"):
-                headers["Cookie"] = cookie.partition(";")[0]
+                headers.setdefault("Cookie", cookie.partition(";")[0])
             return response.read().decode()
 
     page(link[2])
