@@ -51,6 +51,9 @@ pub(crate) struct QueueArgs {
     among: Vec<OtherJobs>,
 }
 
+/// Gives a job its options. Serial keys span queues, so it also gets the name of its queue.
+type SetOptions = fn(NewJob, &str) -> NewJob;
+
 /// The numbers of jobs in one claim.
 const CLAIM_SIZES: [i64; 4] = [1, 8, 32, 128];
 /// The most claims that are timed for one figure.
@@ -135,7 +138,7 @@ async fn rates(
             let name = format!("claim {n} and acknowledge, {}", counted(workers as u64, "worker"));
             figures.begin(&name);
             let queue = queue(measured)?;
-            fill(&queue, args.waiting, |job| job).await?;
+            fill(&queue, args.waiting, |job, _| job).await?;
             figures.rate(&name, claim(&queue, workers, n, time).await?);
         }
     }
@@ -173,7 +176,7 @@ async fn time_claims(queue: &Queue, others: OtherJobs, time: Duration) -> anyhow
     fill(
         queue,
         TIMED_CLAIMS,
-        if is_keyed { with_hot_key } else { |job| job },
+        if is_keyed { with_hot_key } else { |job, _| job },
     )
     .await?;
 
@@ -271,15 +274,15 @@ impl OtherJobs {
         /// The largest number of jobs that one sweep handles.
         const SWEEP_LIMIT: usize = 10_000;
 
-        let options: fn(NewJob) -> NewJob = match self {
-            Self::Ready | Self::Claimed => |job| job,
-            Self::Delayed => |job| job.start(Start::After(DAY)).priority(1),
+        let options: SetOptions = match self {
+            Self::Ready | Self::Claimed => |job, _| job,
+            Self::Delayed => |job, _| job.start(Start::After(DAY)).priority(1),
             Self::Waiting => with_hot_key,
-            Self::Tenant => |job| job.serial("large", 1),
+            Self::Tenant => |job, queue| job.serial(format!("{queue} large"), 1),
             // The higher priority makes `put_to_sleep` run these jobs before any other ready job.
-            Self::Asleep => |job| job.priority(1),
-            Self::Keyed => |job| job.serial(coord::unique("key"), 1),
-            Self::Dead => |job| job.expires_in(Duration::ZERO),
+            Self::Asleep => |job, _| job.priority(1),
+            Self::Keyed => |job, _| job.serial(coord::unique("key"), 1),
+            Self::Dead => |job, _| job.expires_in(Duration::ZERO),
         };
 
         for size in coord::batch_sizes(count, SWEEP_LIMIT) {
@@ -312,8 +315,8 @@ impl OtherJobs {
 }
 
 /// Gives a job the *hot* serial key, which many jobs share and only one can hold, and a priority above the default.
-fn with_hot_key(job: NewJob) -> NewJob {
-    job.serial("key", 1).priority(1)
+fn with_hot_key(job: NewJob, queue: &str) -> NewJob {
+    job.serial(format!("{queue} hot"), 1).priority(1)
 }
 
 /// A new queue, whose claims do not expire during the measurement.
@@ -326,10 +329,12 @@ fn queue(measured: &MeasuredStore) -> anyhow::Result<Queue> {
 }
 
 /// Enqueues `count` jobs in batches, and applies `options` to each.
-async fn fill(queue: &Queue, count: usize, options: fn(NewJob) -> NewJob) -> anyhow::Result<()> {
+async fn fill(queue: &Queue, count: usize, options: SetOptions) -> anyhow::Result<()> {
     const BATCH: usize = 1_000;
     for size in coord::batch_sizes(count, BATCH) {
-        queue.enqueue_batch(jobs(size).map(options)).await?;
+        queue
+            .enqueue_batch(jobs(size).map(|job| options(job, queue.name())))
+            .await?;
     }
     Ok(())
 }
