@@ -1,5 +1,7 @@
 //! Syncs and mirrors that use a key, and the reports of what they lack (RELAY-47, 115, 194).
 
+use esker_nostr::EventFields as _;
+
 use super::{
     MEMBER, OWNER, READER, STRANGER, folder, is_mirror_complete, key, keys, offer, only_members, sign,
     stored, wait_for_shortfall, words,
@@ -269,8 +271,10 @@ async fn relay_99_a_mirror_keeps_to_the_strangers_budget_and_says_so() {
     let owner = format!("p {}", key(OWNER));
     let reply = |number: u32| sign(STRANGER, 1, &[&owner], &format!("reply {number}"));
     let replies: Vec<_> = (10..30).map(reply).collect();
+    // The newest event can arrive twice, with the subscription and with the pass, so it must cost nothing.
+    let newest = keys(OWNER).sign(1, replies[19].created_at() + 1, &[vec!["t", "a"]], "own");
     let theirs = folder("");
-    theirs.pipe(&["import", "-"], &lines(&replies));
+    theirs.pipe(&["import", "-"], &lines(replies.iter().chain([&newest])));
     let source = Relay::start(&theirs, &[]);
 
     let budget = 10 * replies[0].json().len();
@@ -282,7 +286,10 @@ async fn relay_99_a_mirror_keeps_to_the_strangers_budget_and_says_so() {
     ));
     let relay = Relay::start(&ours, &[]);
     wait_for_shortfall(&relay, &ours, "mirrors have used today").await;
-    assert_eq!(stored(&ours).len(), 10);
+    assert_eq!(
+        stored(&ours).iter().filter(|content| *content != "own").count(),
+        10
+    );
     // Clients have a budget of their own.
     offer(&relay, STRANGER, &[reply(99)]).await;
 }
