@@ -97,6 +97,14 @@ pub(crate) async fn rows_read(database: &Database, work: impl AsyncFnOnce(&Store
         let others = "SELECT count(*) FROM pg_stat_activity \
             WHERE datname = current_database() AND backend_type = 'client backend' AND pid <> pg_backend_pid()";
         esker_testing::poll_while!(number(others).await > 0);
+
+        // PostgreSQL 14 publishes the reports later, but in order. So wait for that of one more session.
+        let markers =
+            "SELECT coalesce(sum(n_tup_ins), 0)::bigint FROM pg_stat_user_tables WHERE relname = 'marker'";
+        let known = number(markers).await;
+        let mark = "CREATE TABLE IF NOT EXISTS marker (); INSERT INTO marker DEFAULT VALUES";
+        database.client().await.batch_execute(mark).await.unwrap();
+        esker_testing::poll_while!(number(markers).await == known);
         number("SELECT ((SELECT sum(idx_tup_read) FROM pg_stat_user_indexes) + sum(seq_tup_read))::bigint FROM pg_stat_user_tables").await
     };
 
