@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod round_trips;
+
 use std::{sync::Arc, time::Duration};
 
 use esker_db_postgres::patience;
@@ -114,8 +116,8 @@ const NEVER: Duration = Duration::from_hours(1);
 
 const MOMENT: Duration = Duration::from_millis(10);
 
-/// Opens a store behind a wire. It sends nothing by itself, and its only limit within a test is `silence_timeout`.
-async fn open_behind(wire: &Wire, database: &Database, silence_timeout: &str) -> PostgresStore {
+/// Opens a store behind a proxy. It sends nothing by itself, and its only limit within a test is `silence_timeout`.
+async fn open_behind(url: &str, database: &Database, silence_timeout: &str) -> PostgresStore {
     let options = DatabaseOptions {
         listener_url: Some(database.url()),
         operation_timeout: NEVER,
@@ -124,7 +126,7 @@ async fn open_behind(wire: &Wire, database: &Database, silence_timeout: &str) ->
         heartbeat: NEVER,
         ..DatabaseOptions::default()
     };
-    let url = format!("{}?silence_timeout={silence_timeout}", wire.url());
+    let url = format!("{url}?silence_timeout={silence_timeout}");
     let store = PostgresStore::open(&url, Options::default(), options)
         .await
         .unwrap();
@@ -134,48 +136,6 @@ async fn open_behind(wire: &Wire, database: &Database, silence_timeout: &str) ->
 
 fn article(at: i64, bytes: usize) -> Arc<Event> {
     Arc::new(Keys::from_seed(2).sign(30_023, at, &[vec!["d", "x"]], &"x".repeat(bytes)))
-}
-
-// On one thread, the driver sends all statements of a round trip in one piece.
-#[tokio::test]
-#[ignore = "needs PostgreSQL"]
-async fn store_w16_a_new_event_takes_three_round_trips_and_holds_the_lock_over_one() {
-    let database = Database::new();
-    let wire = Wire::to(&database.url());
-    let store = open_behind(&wire, &database, "1h").await;
-    let is_wake = |trip: &String| trip.contains("pg_notify") || trip.contains(store.database().origin());
-
-    // The last two are just below the limits of 32 events and 64 KiB.
-    for (kind, count, bytes) in [(1, 1, 0), (0, 1, 0), (7, 31, 0), (6, 1, 65_000)] {
-        // The first events prepare the statements.
-        let mut fewest: Option<Vec<String>> = None;
-        for round in 1..=12_i64 {
-            let sign =
-                |at: i64| Keys::from_seed(1).sign::<&str>(kind, 100 * round + at, &[], &"x".repeat(bytes));
-            let events: Vec<_> = (0..count).map(sign).map(Arc::new).collect();
-            let ids = events.iter().map(|event| event.id()).collect();
-
-            wire.take_round_trips();
-            assert!(!store.contains(ids).await.unwrap().contains(&true));
-            let outcomes = store.insert_batch(events).await;
-            assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Stored));
-
-            let mut trips = wire.take_round_trips();
-            trips.retain(|trip| !is_wake(trip));
-            fewest = [fewest, Some(trips)].into_iter().flatten().min_by_key(Vec::len);
-        }
-
-        let fewest = fewest.unwrap();
-        let marks: Vec<_> = fewest
-            .iter()
-            .map(|trip| (trip.contains("BEGIN"), trip.contains("COMMIT\0")))
-            .collect();
-        assert_eq!(
-            marks,
-            [(false, false), (true, false), (false, true)],
-            "kind {kind}: {fewest:#?}"
-        );
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -193,7 +153,7 @@ async fn store_w17_a_relay_that_freezes_with_the_lock_does_not_stop_the_others()
     for (at, bytes) in [(1, 10)].into_iter().chain(large) {
         assert_eq!(other.insert(article(at, bytes)).await, Outcome::Stored);
         let wire = Wire::to(&database.url());
-        let frozen = open_behind(&wire, &database, "300ms").await;
+        let frozen = open_behind(wire.url(), &database, "300ms").await;
 
         client
             .batch_execute("BEGIN; SELECT FROM esker.event_log FOR UPDATE")
@@ -220,7 +180,7 @@ async fn store_w17_a_relay_that_freezes_with_the_lock_does_not_stop_the_others()
 async fn store_w17_a_writer_whose_upload_is_too_slow_repeats_it_and_succeeds() {
     let database = Database::new();
     let wire = Wire::to(&database.url());
-    let store = open_behind(&wire, &database, "300ms").await;
+    let store = open_behind(wire.url(), &database, "300ms").await;
     wire.interrupt_uploads(100_000, UploadFault::Pause(Duration::from_millis(700)));
     wire.take_round_trips();
 
@@ -256,7 +216,7 @@ async fn store_w17_a_slow_move_into_or_out_of_the_quarantine_is_repeated_once_wi
         CREATE TRIGGER slow BEFORE INSERT OR DELETE ON esker.event_quarantine EXECUTE FUNCTION end_slow_write()";
     let database = Database::new();
     let wire = Wire::to(&database.url());
-    let store = open_behind(&wire, &database, "300ms").await;
+    let store = open_behind(wire.url(), &database, "300ms").await;
     let quarantine = store.quarantine().unwrap();
     let note = event(1, 1, &[]);
     store.insert(Arc::clone(&note)).await;
@@ -290,7 +250,7 @@ async fn store_w18_a_store_stays_writable_while_it_is_idle_or_waits_for_the_call
     let database = Database::new();
     let wire = Wire::to(&database.url());
     // The limit also applies between `begin_turn` and `hold_longer`, so it must be long enough for a busy machine.
-    let store = open_behind(&wire, &database, "3s").await;
+    let store = open_behind(wire.url(), &database, "3s").await;
 
     sleep(LONGER_THAN_LIMIT).await;
     store.check_writable().await.unwrap();
@@ -306,7 +266,7 @@ async fn store_w18_a_store_stays_writable_while_it_is_idle_or_waits_for_the_call
 async fn store_w18_a_store_is_not_writable_while_its_write_waits_on_a_silent_connection() {
     let database = Database::new();
     let wire = Wire::to(&database.url());
-    let store = Arc::new(open_behind(&wire, &database, "300ms").await);
+    let store = Arc::new(open_behind(wire.url(), &database, "300ms").await);
 
     // The mark of another handle's turn says nothing about this one.
     let other = database.client().await;
@@ -335,7 +295,7 @@ async fn store_w18_a_store_is_not_writable_while_its_write_waits_on_a_silent_con
 async fn store_w18_a_store_stays_writable_while_its_write_waits_for_another_writer() {
     let database = Database::new();
     let wire = Wire::to(&database.url());
-    let store = Arc::new(open_behind(&wire, &database, "300ms").await);
+    let store = Arc::new(open_behind(wire.url(), &database, "300ms").await);
     let other = database.client().await;
     let watcher = database.client().await;
     let has_waited = "SELECT FROM pg_stat_activity WHERE datname = current_database() \
@@ -360,7 +320,7 @@ async fn store_w18_a_store_stays_writable_while_its_write_waits_for_another_writ
 async fn db_66_a_store_replaces_connections_that_have_gone_silent() {
     let database = Database::new();
     let wire = Wire::to(&database.url());
-    let store = open_behind(&wire, &database, "300ms").await;
+    let store = open_behind(wire.url(), &database, "300ms").await;
     let note = event(1, 1, &[]);
     store.insert(Arc::clone(&note)).await;
 
@@ -394,7 +354,7 @@ async fn db_66_a_store_replaces_connections_that_have_gone_silent() {
 async fn db_66_a_read_that_began_in_an_outage_succeeds_after_it() {
     let database = Database::new();
     let wire = Wire::to(&database.url());
-    let store = open_behind(&wire, &database, "100ms").await;
+    let store = open_behind(wire.url(), &database, "100ms").await;
 
     wire.stall();
     let looking = tokio::spawn(async move { store.contains(vec![event(1, 1, &[]).id()]).await });
@@ -408,7 +368,7 @@ async fn db_66_a_read_that_began_in_an_outage_succeeds_after_it() {
 async fn db_66_a_look_for_duplicates_that_is_only_slow_succeeds() {
     let database = Database::new();
     let wire = Wire::to(&database.url());
-    let store = open_behind(&wire, &database, "100ms").await;
+    let store = open_behind(wire.url(), &database, "100ms").await;
     let other = database.client().await;
     let watcher = database.client().await;
     let has_waited = "SELECT FROM pg_stat_activity WHERE datname = current_database() \
