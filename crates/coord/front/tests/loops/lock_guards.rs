@@ -108,6 +108,55 @@ fn cl_05_waiters_get_the_lock_in_order_without_polling() {
 }
 
 #[test]
+fn cl_11_a_turn_costs_few_requests_in_a_long_line() {
+    for (length, most) in [(20, 5), (200, 10)] {
+        run(async {
+            let world = World::new();
+            let first = hold(&world.store).await;
+            let (store, script) = world.another();
+            let turns: Vec<_> = (0..length)
+                .map(|_| {
+                    let store = store.clone();
+                    spawn_local(async move {
+                        let _guard = hold(&store).await;
+                        sleep(Duration::from_millis(10)).await;
+                    })
+                })
+                .collect();
+            run_ready_tasks().await;
+
+            let before = script.calls("request_lock");
+            drop(first);
+            for turn in turns {
+                turn.await.unwrap();
+            }
+            let requests = (script.calls("request_lock") - before) / length;
+            assert!(requests <= most, "{requests} requests for a turn among {length}");
+        });
+    }
+}
+
+#[test]
+fn cl_05_a_waiter_keeps_its_turn_if_those_ahead_have_left_without_a_wake() {
+    run(async {
+        let world = World::new();
+        let first = hold(&world.store).await;
+        let mut leaving = Vec::new();
+        for _ in 0..150 {
+            leaving.push(frozen_waiter(&world.store).await);
+        }
+        let waiter = wait(&world.store).await;
+        drop(leaving);
+        run_ready_tasks().await;
+
+        let began = Instant::now();
+        drop(first);
+        assert_eq!(waiter.await.unwrap().fence(), 2);
+        assert!(began.elapsed() < SECOND / 4, "{:?}", began.elapsed());
+    });
+}
+
+#[test]
 fn cl_05_a_waiter_that_gets_no_wakes_keeps_its_turn() {
     run(async {
         let world = World::new();

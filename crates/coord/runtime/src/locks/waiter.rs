@@ -1,6 +1,6 @@
 //! Waiting in a lock's line (CL-05 to CL-07).
 //!
-//! A waiter repeats its request after each wake, at the holder's expiry, and at a polling interval. A free lock is
+//! A waiter repeats its request as the line moves, at the holder's expiry, and at a polling interval. A free lock is
 //! *reserved* for the waiters ahead. If they do not take it in time, they seem to be frozen, and this waiter
 //! *overtakes* them.
 //!
@@ -36,14 +36,28 @@ const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time between two requests for a lock that is about to expire.
 const EXPIRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// The least time between two requests, for each waiter ahead. Every release wakes the whole line, and this keeps the
-/// rate of its requests from growing with the square of its length.
-const PAUSE_PER_WAITER: Duration = Duration::from_millis(2);
+/// The time without a wake, for each waiter ahead, after which the line counts as standing still.
+const STANDSTILL_PER_WAITER: Duration = Duration::from_millis(2);
 
 /// The time for which a waiter leaves a free lock to those ahead: 600 ms with one waiter ahead, 675 ms with two, and
 /// always at most 750 ms. It grows with `ahead`, so that the earliest waiter overtakes first.
 fn reservation(ahead: u32) -> Duration {
     Duration::from_millis(750 - 150 / u64::from(ahead.max(1)))
+}
+
+/// Resolves when the line has moved half of the way to a waiter, or has moved and then stands still.
+///
+/// Every release wakes the whole line, so a request at each wake would cost the square of its length. The count is
+/// only an estimate, because wakes can merge, and waiters can leave without one. A standstill covers both cases.
+async fn line_has_moved(wakes: &mut WakeReceiver, ahead: u32) -> Result<()> {
+    wakes.recv().await.ok_or(Error::Closed)?;
+    for _ in 0..ahead / 2 {
+        match within(STANDSTILL_PER_WAITER * ahead, wakes.recv()).await {
+            Some(wake) => drop(wake.ok_or(Error::Closed)?),
+            None => break,
+        }
+    }
+    Ok(())
 }
 
 /// One caller's wait for a lock. If it is dropped in a tokio runtime, it leaves the line. It also frees the lock if a
@@ -192,16 +206,13 @@ impl Waiter {
         let timer = sleep(limit);
         let expired = until(&*self.store.0, expiry);
         let woken = async {
-            let Some(wakes) = &mut self.wakes else {
-                return std::future::pending().await;
-            };
-            if ahead > 0 {
-                sleep(PAUSE_PER_WAITER * ahead).await;
+            match &mut self.wakes {
+                Some(wakes) => line_has_moved(wakes, ahead).await,
+                None => std::future::pending().await,
             }
-            wakes.recv().await.ok_or(Error::Closed)
         };
         select_biased! {
-            woken = pin!(woken.fuse()) => drop(woken?),
+            woken = pin!(woken.fuse()) => woken?,
             () = expired.fuse() => {}
             () = pin!(timer.fuse()) => {}
         }
