@@ -13,7 +13,7 @@ use crate::{
     queues::results::ReportResult,
     queues::{Ack, Enqueue, bookmarks::SnapshotWatch, exchange::ExchangeCall},
     secrets,
-    streams::Publish,
+    streams::{Publish, newest_offsets::NewestOffset},
     workflows::step_batches::{LoadSteps, SaveStep},
 };
 
@@ -21,6 +21,7 @@ use crate::{
 pub struct PostgresEngine {
     pub(crate) database: Database,
     pub(crate) publishes: Batcher<Publish>,
+    pub(crate) newest_offsets: Batcher<NewestOffset>,
     pub(crate) enqueues: Batcher<Enqueue>,
     /// Calls that acknowledge a worker's finished jobs and claim new ones.
     pub(crate) exchanges: Batcher<ExchangeCall>,
@@ -47,6 +48,7 @@ impl PostgresEngine {
     pub fn on(database: Database) -> Self {
         Self {
             publishes: Batcher::new(&database),
+            newest_offsets: Batcher::new(&database),
             enqueues: Batcher::new(&database),
             exchanges: Batcher::new(&database),
             snapshots: Arc::default(),

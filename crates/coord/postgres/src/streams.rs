@@ -14,6 +14,7 @@
 
 pub(crate) mod consumers;
 mod engine;
+pub(crate) mod newest_offsets;
 
 use std::{
     borrow::Cow,

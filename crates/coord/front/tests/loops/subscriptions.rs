@@ -1,11 +1,12 @@
 //! Subscriptions that share the reads of their stream.
 
-use std::pin::pin;
+use std::{pin::pin, time::Duration};
 
 use esker_coord::{CancellationToken, EventReceiver, Payload, Stream};
 use esker_coord_runtime::has_subscriptions;
 use esker_coord_simulation::Fault;
 use futures_util::{FutureExt as _, future::join_all, poll};
+use tokio::time::{Instant, sleep};
 
 use crate::world::{World, run, run_ready_tasks};
 
@@ -261,5 +262,39 @@ fn cs_22_nothing_is_kept_that_all_readers_have_passed_or_for_a_stream_without_re
         assert_eq!(next(&mut receivers[0]).now_or_never(), None);
         drop(receivers);
         assert!(!has_subscriptions(&stream));
+    });
+}
+
+#[test]
+fn cs_32_idle_streams_poll_together_and_read_nothing() {
+    const INTERVAL: Duration = Duration::from_secs(5);
+
+    run(async {
+        let world = World::new();
+        world.script.share_wakes(INTERVAL);
+        for number in 0..50 {
+            let stream = world.store.stream(&format!("s{number}")).unwrap();
+            let mut receiver = stream.subscribe_after(0).await.unwrap();
+            tokio::spawn(async move { next(&mut receiver).await });
+            sleep(INTERVAL / 50).await;
+        }
+        sleep(INTERVAL / 10).await;
+
+        let polls = || world.script.calls("newest_offset");
+        let (began, polls_before) = (Instant::now(), polls());
+        let mut moments = 0;
+        while polls() < polls_before + 50 {
+            world.script.called("newest_offset", polls() + 1).await;
+            sleep(Duration::from_millis(2)).await;
+            moments += 1;
+        }
+        assert!(began.elapsed() <= INTERVAL, "{:?}", began.elapsed());
+        assert_eq!((moments, polls() - polls_before), (5, 50));
+        assert_eq!(world.script.calls("read"), 50);
+
+        // After a poll that fails, the stream is read.
+        world.script.fail("newest_offset", [Fault::Aborted]);
+        sleep(INTERVAL).await;
+        assert_eq!(world.script.calls("read"), 51);
     });
 }

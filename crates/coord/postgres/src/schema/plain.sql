@@ -197,6 +197,10 @@ LANGUAGE plpgsql VOLATILE
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
+    -- The transaction's last call took the events of one stream up to an id. Their index entries stay until it ends.
+    last_taken text[] := nullif(current_setting('esker.late_taken', true), '');
+    late_rows tid[];
+    last_id bigint;
     newest bigint;
     names text[];
     counts bigint[];
@@ -207,12 +211,17 @@ DECLARE
     payloads bytea[];
     jobs bigint[];
 BEGIN
-    PERFORM FROM {schema}.late_events l WHERE l.transaction_id = pg_current_xact_id() LIMIT 1;
-    IF NOT FOUND THEN
+    IF only_stream IS NULL THEN
+        late_rows := ARRAY(SELECT l.ctid FROM {schema}.late_events l WHERE l.transaction_id = pg_current_xact_id());
+    ELSE
+        last_id := CASE WHEN last_taken[1:2] = ARRAY['{schema}', only_stream] THEN last_taken[3]::bigint ELSE 0 END;
+        late_rows := ARRAY(SELECT l.ctid FROM {schema}.late_events l
+            WHERE l.transaction_id = pg_current_xact_id() AND l.stream = only_stream AND l.id > last_id);
+    END IF;
+    IF cardinality(late_rows) = 0 THEN
         RETURN false;
     END IF;
-    WITH taken AS (DELETE FROM {schema}.late_events l
-            WHERE l.transaction_id = pg_current_xact_id() AND l.stream = coalesce(only_stream, l.stream) RETURNING l.*),
+    WITH taken AS (DELETE FROM {schema}.late_events l WHERE l.ctid = ANY (late_rows) RETURNING l.*),
         -- A join would take quadratic time, because the plan expects few rows.
         ranked AS (SELECT t.*, dense_rank() OVER (ORDER BY t.stream) AS number,
                 row_number() OVER (PARTITION BY t.stream ORDER BY t.id) AS rank, max(t.created_at) OVER () - t.created_at AS age
@@ -222,12 +231,10 @@ BEGIN
                 (SELECT array_agg(s.events ORDER BY s.number) FROM streams s),
                 max(r.created_at), array_agg(r.number::int ORDER BY r.id), array_agg(r.rank ORDER BY r.id),
                 array_agg(r.age * 1000000 ORDER BY r.id), array_agg(r.key ORDER BY r.id), array_agg(r.payload ORDER BY r.id),
-                array_agg(r.job_id ORDER BY r.id)
-            INTO names, counts, newest, numbers, ranks, ages, keys, payloads, jobs
+                array_agg(r.job_id ORDER BY r.id), max(r.id)
+            INTO names, counts, newest, numbers, ranks, ages, keys, payloads, jobs, last_id
             FROM ranked r;
-    IF names IS NULL THEN
-        RETURN false;
-    END IF;
+    PERFORM set_config('esker.late_taken', ARRAY['{schema}', only_stream, last_id::text]::text, true);
     PERFORM {schema}.publish(newest, mode, names, counts, numbers, ranks, ages, keys, payloads, jobs);
     RETURN true;
 END $$;

@@ -53,7 +53,7 @@ CREATE TABLE {schema}.late_events (
     autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000,
     vacuum_truncate = off, toast.vacuum_truncate = off
 );
-CREATE INDEX late_events_transaction ON {schema}.late_events (transaction_id);
+CREATE INDEX late_events_transaction ON {schema}.late_events (transaction_id, stream, id);
 
 -- `consumer` is the consumer's name, or a digest if the name is too long for an index. `long_name` has the name then.
 CREATE TABLE {schema}.consumers (

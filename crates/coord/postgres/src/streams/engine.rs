@@ -9,7 +9,7 @@ use esker_coord_api::{
 };
 use tokio_postgres::types::Type;
 
-use super::consumers;
+use super::{consumers, newest_offsets::NewestOffset};
 use crate::{
     PostgresEngine,
     admin::inspect,
@@ -18,7 +18,6 @@ use crate::{
     streams::{self, Consumer, GET_OFFSET, Publish, SAVE_OFFSET, StreamRead, save_answer, saved},
 };
 
-const NEWEST_OFFSET: &str = "SELECT coalesce(max(last_offset), 0) FROM {schema}.streams WHERE name = $1";
 const DELETE_STREAM: &str = "SELECT {schema}.delete_stream($1)";
 
 impl StreamEngine for PostgresEngine {
@@ -61,12 +60,7 @@ impl StreamEngine for PostgresEngine {
     }
 
     fn newest_offset(&self, stream: Name) -> BoxFuture<'_, Result<i64>> {
-        self.run(move |database| async move {
-            let rows = database
-                .read(NEWEST_OFFSET, &[(&stream.as_str(), Type::TEXT)])
-                .await?;
-            Ok(one(&rows)?)
-        })
+        share(&self.newest_offsets, NewestOffset(stream))
     }
 
     fn consumer(&self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<Option<StoredConsumer>>> {

@@ -3,12 +3,12 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use esker_coord_postgres::Options;
-use esker_coord_runtime::{Error, Outcome, Store};
+use esker_coord_runtime::{Error, Name, Outcome, Store, StreamEngine as _};
 use esker_testing::poll_while;
 use futures_util::future::join_all;
 use tokio::sync::Barrier;
 
-use crate::support::{Database, stats};
+use crate::support::{Database, engine, stats};
 
 const PUBLISHERS: u64 = 16;
 const EACH: u64 = 40;
@@ -418,5 +418,69 @@ async fn cs_24_each_sql_function_publishes_all_events_of_a_batch_or_none() {
                 "{name}"
             );
         }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn cs_32_concurrent_polls_of_streams_share_a_statement() {
+    let database = Database::with_tables();
+    let store = database.open_ready(Options::default()).await;
+    let name = |number: i64| Name::new(&format!("s{}", number % 4)).unwrap();
+    for number in [1, 2, 2, 3, 3, 3] {
+        let stream = store.stream(name(number).as_str()).unwrap();
+        stream.publish("event").await.unwrap();
+    }
+
+    let before = stats(&store).batches;
+    let polls = (0..500).map(|number| engine(&store).newest_offset(name(number)));
+    let offsets: Vec<_> = join_all(polls).await.into_iter().map(Result::unwrap).collect();
+    assert_eq!(offsets, (0..500).map(|number| number % 4).collect::<Vec<_>>());
+    let statements = stats(&store).batches - before;
+    assert!((1..=10).contains(&statements), "{statements}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cs_33_a_publish_does_not_read_the_earlier_events_of_its_transaction() {
+    let database = Database::with_tables();
+    let client = database.client().await;
+    let entries_read = "SELECT pg_stat_get_xact_tuples_returned('esker.late_events_transaction'::regclass)";
+
+    for (late, at_once) in [("same", "same"), ("one", "other")] {
+        client.batch_execute("BEGIN").await.unwrap();
+        let before: i64 = client.query_one(entries_read, &[]).await.unwrap().get(0);
+        let pairs = format!(
+            "DO $$ BEGIN FOR n IN 1 .. 200 LOOP
+                PERFORM esker.publish_event_at_commit('{late}', 'late');
+                PERFORM esker.publish_event('{at_once}', 'at once');
+            END LOOP; END $$"
+        );
+        client.batch_execute(&pairs).await.unwrap();
+        let read = client
+            .query_one(entries_read, &[])
+            .await
+            .unwrap()
+            .get::<_, i64>(0)
+            - before;
+        assert_eq!(read, if late == at_once { 200 } else { 0 });
+        client.batch_execute("COMMIT").await.unwrap();
+    }
+
+    // A rollback to a savepoint gives the events back to the next publish.
+    let undone = "BEGIN; SELECT esker.publish_event_at_commit('undone', 'late'); SAVEPOINT s;
+        SELECT esker.publish_event('undone', 'lost'); ROLLBACK TO s;
+        SELECT esker.publish_event('undone', 'at once'); COMMIT";
+    client.batch_execute(undone).await.unwrap();
+
+    let events = "SELECT string_agg(convert_from(payload, 'UTF8'), ',' ORDER BY event_offset) || ','
+        FROM esker.stream_events WHERE stream = $1";
+    for (stream, wanted) in [
+        ("same", "late,at once,".repeat(200)),
+        ("one", "late,".repeat(200)),
+        ("undone", "late,at once,".to_owned()),
+    ] {
+        let found: String = client.query_one(events, &[&stream]).await.unwrap().get(0);
+        assert_eq!(found, wanted);
     }
 }

@@ -8,22 +8,27 @@
 //! read and each wait is a shared future that any reader can drive, so a cancelled or frozen reader delays no other.
 //!
 //! A *wake* is a hint that the stream has changed, and the time between two wakes is a *round*. Wakes can be lost, so a
-//! round also ends after a fixed *safety interval*.
+//! round also ends after a fixed *safety interval*. The feeds of an engine then ask for their newest offsets at the same
+//! moment, so that these calls share a statement. A stream that has not grown needs no read.
 //!
 //! # Invariants
 //!
-//! - An empty page is valid only for the round in which its read began, because a later commit ends that round.
+//! - An empty page is valid only for the round in which its read began, because a later commit ends that round. A safety
+//!   poll that finds nothing newer renews it.
 //! - A page with events is valid in any round, because events never change. But they may have been trimmed (deleted)
 //!   since, so the page serves only the readers that were there when its read began.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, VecDeque, btree_map::Entry},
     error, fmt,
-    future::poll_fn,
+    future::{pending, poll_fn},
     mem,
+    pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    time::Duration,
 };
 
+use esker_db_api::{Instant, sleep};
 use futures_util::{
     FutureExt as _, StreamExt as _,
     future::{Shared, WeakShared},
@@ -31,8 +36,7 @@ use futures_util::{
 };
 
 use crate::{
-    BoxFuture, Budget, Error, Name, ReadFrom, Result, Stream, StreamEvent, WakeReceiver,
-    wakes::wait::{Woken, safety_interval},
+    BoxFuture, Budget, Error, Name, ReadFrom, Result, Stream, StreamEvent, WakeReceiver, wakes::wait::Woken,
 };
 
 /// The most events in a page (CS-07).
@@ -41,11 +45,16 @@ pub const EVENTS_PER_PAGE: usize = 256;
 /// The most events that a feed keeps for its slower readers. Their payloads are also limited, to `Budget::BYTES`.
 const MAX_KEPT_EVENTS: usize = 4 * EVENTS_PER_PAGE;
 
-/// The address of an engine, and the name of a stream. A feed keeps its engine alive, so the address is unique.
-type FeedKey = (usize, Name);
+/// The number of moments in a safety interval at which feeds poll.
+const TICKS_PER_INTERVAL: u32 = 5;
 
-/// The feeds that have readers.
-static FEEDS: Mutex<BTreeMap<FeedKey, Weak<Feed>>> = Mutex::new(BTreeMap::new());
+/// The feeds that have readers, by the address of their engine. A feed keeps its engine alive, so the address is unique.
+static FEEDS: Mutex<BTreeMap<usize, EngineFeeds>> = Mutex::new(BTreeMap::new());
+
+struct EngineFeeds {
+    first_tick: Instant,
+    by_stream: BTreeMap<Name, Weak<Feed>>,
+}
 
 /// A read in progress. Its result is in `Arc`s, because each reader that shares the read gets a clone.
 type PageRead = BoxFuture<'static, Result<Arc<Page>, Arc<Error>>>;
@@ -53,6 +62,7 @@ type PageRead = BoxFuture<'static, Result<Arc<Page>, Arc<Error>>>;
 /// The state that the readers of one stream share.
 struct Feed {
     stream: Stream,
+    first_tick: Instant,
     /// The stream's wakes. Only the future in `FeedState::round_end` polls them.
     wakes: Arc<Mutex<WakeReceiver>>,
     state: Mutex<FeedState>,
@@ -84,7 +94,10 @@ struct FeedState {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RoundEnd {
     Wake,
-    SafetyInterval,
+    /// `newest_offset` is `None` if it could not be read.
+    SafetyInterval {
+        newest_offset: Option<i64>,
+    },
     Closed,
 }
 
@@ -211,9 +224,7 @@ impl FeedReader {
             // The first reader that gets here begins the next round.
             let mut state = lock(&self.feed.state);
             if state.round == self.round {
-                state.round += 1;
-                state.round_end = None;
-                state.lacks_wake = end == RoundEnd::SafetyInterval;
+                state.begin_round(end);
             }
         }
     }
@@ -254,15 +265,27 @@ pub fn has_subscriptions(stream: &Stream) -> bool {
 
 impl Feed {
     fn find(stream: &Stream) -> Option<Arc<Self>> {
-        lock(&FEEDS).get(&key(stream))?.upgrade()
+        let feeds = lock(&FEEDS);
+        feeds
+            .get(&engine_address(stream))?
+            .by_stream
+            .get(&stream.name)?
+            .upgrade()
     }
 
     fn find_or_begin(stream: &Stream, wakes: WakeReceiver) -> Arc<Self> {
         let mut feeds = lock(&FEEDS);
-        let known = feeds.entry(key(stream)).or_default();
+        let feeds = feeds
+            .entry(engine_address(stream))
+            .or_insert_with(|| EngineFeeds {
+                first_tick: Instant::now(),
+                by_stream: BTreeMap::new(),
+            });
+        let known = feeds.by_stream.entry(stream.name.clone()).or_default();
         known.upgrade().unwrap_or_else(|| {
             let feed = Arc::new(Self {
                 stream: stream.clone(),
+                first_tick: feeds.first_tick,
                 wakes: Arc::new(Mutex::new(wakes)),
                 state: Mutex::default(),
             });
@@ -306,14 +329,21 @@ impl Feed {
     /// Returns a future that ends with the next wake, the safety interval, or the end of the wakes.
     fn round_end(&self) -> BoxFuture<'static, RoundEnd> {
         let wakes = Arc::clone(&self.wakes);
-        let safety = safety_interval(&*self.stream.engine);
+        let Stream { engine, name, .. } = self.stream.clone();
+        let tick =
+            (engine.safety_interval()).map(|interval| sleep(until_last_tick(self.first_tick, interval)));
+        let safety = async move {
+            let Some(tick) = tick else { return pending().await };
+            tick.await;
+            engine.newest_offset(name).await.ok()
+        };
         Box::pin(async move {
             select_biased! {
                 wake = poll_fn(|cx| lock(&wakes).poll_next_unpin(cx)).fuse() => match wake {
                     Some(_) => RoundEnd::Wake,
                     None => RoundEnd::Closed,
                 },
-                () = safety.fuse() => RoundEnd::SafetyInterval,
+                newest_offset = pin!(safety.fuse()) => RoundEnd::SafetyInterval { newest_offset },
             }
         })
     }
@@ -321,16 +351,43 @@ impl Feed {
 
 impl Drop for Feed {
     fn drop(&mut self) {
-        let key = key(&self.stream);
-        let mut feeds = lock(&FEEDS);
+        let mut engines = lock(&FEEDS);
+        let Entry::Occupied(mut feeds) = engines.entry(engine_address(&self.stream)) else {
+            return;
+        };
+        let by_stream = &mut feeds.get_mut().by_stream;
         // A new feed may have taken the place already.
-        if feeds.get(&key).is_some_and(|feed| feed.strong_count() == 0) {
-            feeds.remove(&key);
+        if by_stream
+            .get(&self.stream.name)
+            .is_some_and(|feed| feed.strong_count() == 0)
+        {
+            by_stream.remove(&self.stream.name);
+        }
+        if by_stream.is_empty() {
+            feeds.remove();
         }
     }
 }
 
 impl FeedState {
+    fn begin_round(&mut self, cause: RoundEnd) {
+        self.round += 1;
+        self.round_end = None;
+        self.lacks_wake = matches!(cause, RoundEnd::SafetyInterval { .. });
+
+        if let RoundEnd::SafetyInterval {
+            newest_offset: Some(newest),
+        } = cause
+            && let Some(end) = self.end.as_mut().filter(|end| newest <= end.after)
+        {
+            *end = Arc::new(Page {
+                round: self.round,
+                events: Vec::new(),
+                ..**end
+            });
+        }
+    }
+
     /// Keeps a page for other readers. The oldest pages are evicted to stay within the limits.
     fn keep(&mut self, page: Arc<Page>) {
         if page.events.is_empty() {
@@ -379,8 +436,16 @@ async fn read_page(stream: &Stream, after: i64) -> Result<Vec<StreamEvent>> {
         .await
 }
 
-fn key(stream: &Stream) -> FeedKey {
-    (Arc::as_ptr(&stream.engine).addr(), stream.name.clone())
+fn engine_address(stream: &Stream) -> usize {
+    Arc::as_ptr(&stream.engine).addr()
+}
+
+/// Returns the time until the last tick within a safety interval from now.
+fn until_last_tick(first_tick: Instant, interval: Duration) -> Duration {
+    let period = (interval / TICKS_PER_INTERVAL).as_nanos().max(1);
+    interval.saturating_sub(Duration::from_nanos_u128(
+        first_tick.elapsed().as_nanos() % period,
+    ))
 }
 
 /// Ignores poisoning, because no change of the state can be left half done.

@@ -12,6 +12,8 @@ DROP FUNCTION IF EXISTS {schema}.count_attempts_per_step;
 
 -- It is made again, so that it also fires under `session_replication_role = replica`.
 DROP TRIGGER IF EXISTS late_events_append ON {schema}.late_events;
+DROP INDEX {schema}.late_events_transaction;
+CREATE INDEX late_events_transaction ON {schema}.late_events (transaction_id, stream, id);
 
 -- Older releases claim jobs by these names. One that the registry has missed can then claim no more (DB-67).
 DROP FUNCTION IF EXISTS {schema}.claim, {schema}.claim_first;
