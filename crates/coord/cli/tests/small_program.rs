@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use esker_coord::{JobError, NewJob, StepOptions, Store, Task, Worker, WorkflowContext};
+use esker_coord::{JobError, NewJob, QueueOptions, StepOptions, Store, Task, Worker, WorkflowContext};
 use esker_dashboard::internal as dashboard;
 use esker_db_sqlite::rusqlite::Connection;
 use esker_testing::poll_while;
@@ -381,6 +381,28 @@ fn ci_14_only_the_first_line_is_checked_for_carriage_returns_and_only_ascii_whit
             "{errors}"
         );
     }
+}
+
+#[tokio::test]
+async fn ci_22_doctor_prints_twenty_findings_of_a_kind_and_counts_the_rest() {
+    let (folder, store) = new_store().await;
+    for number in 0..23 {
+        store
+            .queue(&format!("q{number}"), QueueOptions::default())
+            .unwrap()
+            .enqueue("x")
+            .await
+            .unwrap();
+    }
+
+    let (_, text) = run(&folder, None, &["doctor"]);
+    assert_eq!(text.matches("no known worker").count(), 20, "{text}");
+    assert!(
+        text.contains("and 3 more") && text.contains("warnings: 23"),
+        "{text}"
+    );
+    let (_, json) = run(&folder, None, &["doctor", "--json"]);
+    assert_eq!(json.matches("no known worker").count(), 23);
 }
 
 #[tokio::test]

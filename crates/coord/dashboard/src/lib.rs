@@ -68,7 +68,15 @@ pub mod internal {
     /// True if a URL's query names no other page than the overview.
     pub fn is_overview(query: &str) -> bool {
         let query = crate::Query::new(query.as_bytes());
-        let pages = ["search", "schedules", "streams", "stream", "queue", "job"];
+        let pages = [
+            "search",
+            "schedules",
+            "queues",
+            "streams",
+            "stream",
+            "queue",
+            "job",
+        ];
         pages.iter().all(|name| query.get(name).is_none())
     }
 }
@@ -92,6 +100,9 @@ async fn show(store: &Store, query: &str) -> Result<View, Problem> {
     }
     if let Some(prefix) = query.get("schedules") {
         return schedules::list(store, prefix, query.get("after").unwrap_or_default()).await;
+    }
+    if let Some(first) = query.get("queues") {
+        return queue_table::list(store, first).await;
     }
     if let Some(first) = query.get("streams") {
         return streams::list(store, first).await;

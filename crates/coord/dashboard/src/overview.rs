@@ -9,7 +9,7 @@ use maud::{Markup, html};
 
 use crate::{
     old_snapshot,
-    page::{Problem, duration, link, number, queue_name, search_form, table, time},
+    page::{Problem, duration, excerpt, link, number, queue_name, search_form, table, time},
     queue_table::queue_table,
     schedules, streams,
 };
@@ -17,16 +17,18 @@ use crate::{
 /// The most locks on the page. An app may hold one for each of its users.
 const SHOWN_LOCKS: usize = 100;
 
+/// The most that the page shows of a worker's list of queues.
+const QUEUE_LIST_BYTES: usize = 2000;
+
 /// Renders the first page. It takes the queues' names and the locks from `found`, and reads the schedules, the
 /// streams and the numbers of jobs itself.
 ///
 /// The warnings follow the queues, whose rows therefore stay in place when a warning comes or goes.
 pub async fn body(store: &Store, found: &Inspection) -> Result<Markup, Problem> {
-    let controls = engine(store).controls().await?;
     let live = live_workers(store).await?;
     Ok(html! {
         (search_form(""))
-        h2 { "Queues" } (queue_table(store, found, &controls, &live).await?)
+        h2 { "Queues" } (queue_table(store, &found.queues, &live).await?)
         div.warnings {
             (old_snapshot::notice(store).await)
             (streams::failing_consumers(store).await?)
@@ -58,7 +60,7 @@ fn workers(live: &[LiveWorker]) -> Markup {
             tr {
                 td.time { (worker.name) }
                 @if let Some(host) = &worker.host { td.time { (host) } } @else { td.none { "unknown" } }
-                td.wide { (worker.queues.join(", ")) }
+                td.wide { (excerpt(worker.queues.join(", ").as_bytes(), QUEUE_LIST_BYTES)) }
                 td.number { (worker.slots) }
                 td.time { (time(worker.started_at)) }
             }

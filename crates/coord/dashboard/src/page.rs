@@ -182,6 +182,13 @@ fn page(title: &str, body: &Markup) -> Response {
     (headers, Html(all.into_string())).into_response()
 }
 
+/// A relative link with these fields as its query.
+pub(crate) fn page_link(fields: &[(&str, &str)]) -> String {
+    form_urlencoded::Serializer::for_suffix("?".to_owned(), 1)
+        .extend_pairs(fields)
+        .finish()
+}
+
 /// The relative link to a queue's page, with more fields.
 pub(crate) fn link(queue: &str, more: &[(&str, &dyn Display)]) -> String {
     // The 1 says that the query begins after the `?`.

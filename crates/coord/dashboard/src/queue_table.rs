@@ -1,21 +1,24 @@
-//! The overview's table of queues, with those that need attention first (CI-17).
+//! The table of queues, with those that need attention first (CI-17). It has pages, because an app may have thousands (CI-22).
 
 use std::cmp::Reverse;
 
 use esker_coord_runtime::{
-    Activity, Controls, Inspection, JobCount, JobList, LiveWorker, Name, Phase, QueueSettings, Store,
-    abandoned_job, engine, is_failing, is_unserved, recent_error, worker_waits,
+    Activity, JobCount, JobList, LiveWorker, Name, Phase, QueueInspection, QueueSettings, Store,
+    abandoned_job, engine, is_failing, is_unserved, live_workers, recent_error, worker_waits,
 };
 use maud::{Markup, html};
 
 use crate::{
     chart::{SPARKLINE_MINUTES, sparkline},
-    page::{Problem, SHORT, duration, excerpt, link, queue_name, table},
+    page::{Problem, SHORT, View, duration, excerpt, link, number, page_link, queue_name, table},
     queue::{count, pause_button},
 };
 
 /// A queue is behind once a job has been ready for this long. `doctor` warns at the same age.
 const LONG_WAIT_S: i64 = 300;
+
+/// The queues on one page.
+const PAGE: usize = 100;
 
 /// The most queues whose claims the overview reads, and the most whose errors it reads. That keeps its cost fixed.
 const EXAMINED_QUEUES: usize = 5;
@@ -79,15 +82,31 @@ pub(crate) fn lacks_worker(
     !settings.paused && ready.jobs > 0 && is_unserved(queue, workers)
 }
 
-/// Renders a row for each queue in `found`. `controls` has the queues' settings.
+/// A page of the queues, from a name on.
+pub(crate) async fn list(store: &Store, first: &str) -> Result<View, Problem> {
+    let mut queues = engine(store).outline(false).await?.queues;
+    queues.retain(|queue| queue.name.as_str() >= first);
+    let (shown, later) = queues.split_at(PAGE.min(queues.len()));
+
+    let body = html! {
+        (queue_table(store, shown, &live_workers(store).await?).await?)
+        @if let Some(next) = later.first() { p { a href=(page_link(&[("queues", &next.name)])) { "Next queues" } } }
+        form.line role="search" aria-label="Queues" {
+            label { span { "List the queues from this name on" } input type="search" name="queues" value=(first) required; }
+            button { "List" }
+        }
+    };
+    Ok(View::new("Queues", body))
+}
+
+/// Renders the `PAGE` queues that most need attention, and links to the list if there are more.
 pub(crate) async fn queue_table(
     store: &Store,
-    found: &Inspection,
-    controls: &Controls,
+    queues: &[QueueInspection],
     workers: &[LiveWorker],
 ) -> Result<Markup, Problem> {
-    let names: Vec<Name> = found
-        .queues
+    let controls = engine(store).controls().await?;
+    let names: Vec<Name> = queues
         .iter()
         .map(|queue| Name::trusted(queue.name.as_str()))
         .collect();
@@ -97,8 +116,7 @@ pub(crate) async fn queue_table(
     let mut activity = engine(store).recent_activity(names, SPARKLINE_MINUTES).await?;
 
     // `counts` is flat: for each queue in turn, one count for each list of jobs (ready, scheduled and so on).
-    let queues = found.queues.iter().zip(counts.chunks(JobList::ALL.len()));
-    let mut summaries: Vec<_> = queues
+    let mut summaries: Vec<_> = (queues.iter().zip(counts.chunks(JobList::ALL.len())))
         .map(|(queue, counts)| QueueSummary {
             name: &queue.name,
             settings: controls.of_queue(&queue.name),
@@ -111,21 +129,20 @@ pub(crate) async fn queue_table(
         .collect();
     examine(store, &mut summaries, workers).await?;
 
-    let row = |summary: &QueueSummary<'_>| {
-        let concerns = summary.concerns(workers);
-        (concerns.first().copied(), summary.row(&concerns))
-    };
-    let mut rows: Vec<_> = summaries.iter().map(row).collect();
-
     // Queues are sorted by their most urgent concern, and those without one come last. The script keeps the order while
     // somebody works with the table.
-    rows.sort_by_key(|(worst, _)| (worst.is_none(), *worst));
-    let rows = html! { @for (_, row) in &rows { (row) } };
+    summaries.sort_by_cached_key(|summary| {
+        let worst = summary.concerns(workers).first().copied();
+        (worst.is_none(), worst)
+    });
+    let rows =
+        html! { @for summary in summaries.iter().take(PAGE) { (summary.row(&summary.concerns(workers))) } };
     let discards_done_jobs = |name| controls.of_queue(name).keep_done_s.is_none();
     Ok(html! {
         div.queues {
             (table(&HEADINGS, &rows, "No queues."))
-            @if found.queues.iter().any(|queue| discards_done_jobs(&queue.name)) { p.small.legend { (DONE_LEGEND) } }
+            @if queues.len() > PAGE { p { a href="?queues=" { "All " (number(queues.len() as u64)) " queues" } } }
+            @if queues.iter().any(|queue| discards_done_jobs(&queue.name)) { p.small.legend { (DONE_LEGEND) } }
         }
     })
 }

@@ -15,7 +15,7 @@ use maud::{Markup, html};
 use crate::{
     actions::Outcome,
     notice::Notice,
-    page::{LONG, Problem, Query, SHORT, View, action_form, duration, excerpt, number, table},
+    page::{LONG, Problem, Query, SHORT, View, action_form, duration, excerpt, number, page_link, table},
 };
 
 /// The streams or consumers on one page.
@@ -59,7 +59,7 @@ pub(crate) async fn stream_table(store: &Store, first: &str) -> Result<Markup, P
 
     Ok(html! {
         (table(&["Stream", "#First", "#Last", "Consumer", "#Offset", "#Lag"], &rows, "No streams."))
-        @if let Some(next) = next { p { a href=(link(&[("streams", &next.name)])) { "Next streams" } } }
+        @if let Some(next) = next { p { a href=(page_link(&[("streams", &next.name)])) { "Next streams" } } }
         @if next.is_some() || !first.is_empty() {
             form.line role="search" aria-label="Streams" {
                 label { span { "List the streams from this name on" } input type="search" name="streams" value=(first) required; }
@@ -70,7 +70,7 @@ pub(crate) async fn stream_table(store: &Store, first: &str) -> Result<Markup, P
 }
 
 fn stream_rows(stream: &StreamInspection) -> Markup {
-    let page = link(&[("stream", &stream.name)]);
+    let page = page_link(&[("stream", &stream.name)]);
     let offsets = html! {
         td { a href=(page) { (stream.name) } }
         td.number { @if let Some(first) = stream.first { (first) } }
@@ -138,7 +138,7 @@ pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<Vie
         (failure_notices(store, &consumers).await?)
         (table(&["Consumer", "#Offset", "#Unread events", "#Age of the next"], &rows, "No consumers."))
         @if let Some(last) = consumers.last().filter(|_| has_more) {
-            p { a href=(link(&[("stream", name), ("after", &last.name)])) { "Next consumers" } }
+            p { a href=(page_link(&[("stream", name), ("after", &last.name)])) { "Next consumers" } }
         }
     };
     Ok(View::refreshing(format!("Stream {name}"), &body))
@@ -188,7 +188,7 @@ fn failure_notice(failure: &ConsumerFailure, event: Option<&StreamEvent>) -> Mar
             @if let Some(event) = event {
                 (event_text(event, 1000))
                 @let offset = event.offset.to_string();
-                a href=(link(&[("stream", stream), ("consumer", consumer), ("skip", &offset)])) { "Skip this event…" }
+                a href=(page_link(&[("stream", stream), ("consumer", consumer), ("skip", &offset)])) { "Skip this event…" }
             } @else if first_offset == last_offset {
                 (skip_form(stream, consumer, *last_offset, "Skip the deleted events"))
             }
@@ -210,7 +210,7 @@ async fn ask_to_skip(store: &Store, stream: &Name, consumer: &str, offset: i64) 
         (event_text(&event, LONG))
     };
     let buttons = skip_form(stream.as_str(), consumer, offset, "Skip the event");
-    let back = link(&[("stream", stream.as_str())]);
+    let back = page_link(&[("stream", stream.as_str())]);
     Ok(View::new(
         format!("Skip event {offset} of {stream}?"),
         html! { (what) div.bar { (buttons) a href=(back) { "Back" } } },
@@ -238,7 +238,7 @@ pub(crate) async fn skip(store: &Store, stream: &str, form: &Query) -> Result<Ou
             "event {offset} is no longer the next one of the consumer {consumer}"
         ))
     };
-    Ok(Outcome::Told(link(&[("stream", stream)]), notice))
+    Ok(Outcome::Told(page_link(&[("stream", stream)]), notice))
 }
 
 /// The event at exactly this offset, if the stream still has it.
@@ -253,13 +253,6 @@ fn event_text(event: &StreamEvent, max_bytes: usize) -> Markup {
         p { "The event" @if let Some(key) = &event.key { ", with the key " code { (excerpt(key.as_bytes(), SHORT)) } } ":" }
         pre { (excerpt(event.payload.as_bytes(), max_bytes)) }
     }
-}
-
-/// A relative link with these fields as its query.
-fn link(fields: &[(&str, &str)]) -> String {
-    form_urlencoded::Serializer::for_suffix("?".to_owned(), 1)
-        .extend_pairs(fields)
-        .finish()
 }
 
 /// Replaces NUL, which PostgreSQL refuses in text, with the next character. No stream has NUL in its name.

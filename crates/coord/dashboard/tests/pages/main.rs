@@ -916,6 +916,34 @@ async fn ci_24_a_failing_event_is_shown_with_its_error_and_skipped_after_a_quest
 }
 
 #[tokio::test]
+async fn ci_22_the_overview_shows_the_hundred_queues_that_most_need_attention() {
+    let (store, _, mut browser) = open("mails").await;
+    for number in 0..150 {
+        let queue = store
+            .queue(&format!("task-{number:03}"), QueueOptions::default())
+            .unwrap();
+        let id = queue.enqueue("hello").await.unwrap();
+        if number < 149 {
+            assert!(queue.cancel(id).await.unwrap());
+        }
+    }
+    let rows = |page: &str| page.matches(r#"<tr data-key="task-"#).count();
+
+    let overview = browser
+        .sees("", &["task-149<", "task-098<", "All 150 queues"])
+        .await;
+    assert_eq!(rows(&overview), 100);
+    let first = browser
+        .sees("?queues=", &["task-000<", "task-099<", "?queues=task-100"])
+        .await;
+    assert_eq!(rows(&first), 100);
+    let last = browser
+        .sees("?queues=task-050", &["task-050<", "task-149<"])
+        .await;
+    assert!(!last.contains("Next queues") && !last.contains("All 100"));
+}
+
+#[tokio::test]
 async fn ci_22_pages_and_metrics_stay_bounded_beside_many_streams_consumers_and_locks() {
     let (store, _, mut browser) = open("mails").await;
     for number in 0..101 {

@@ -9,6 +9,9 @@ use crate::{
     secrets::hide,
 };
 
+/// The most findings in a row with one check and one status that the text shows.
+const MOST_ALIKE: usize = 20;
+
 /// A check, by its name.
 #[derive(Debug, Clone, Copy)]
 pub struct Check(pub &'static str);
@@ -52,7 +55,17 @@ pub fn report(mut findings: Vec<Finding>, json: bool) -> anyhow::Result<Exit> {
     if json {
         output::line(json!({ "checks": findings, "problems": problems }))?;
     } else {
-        findings.iter().try_for_each(print)?;
+        for alike in findings.chunk_by(|one, next| (&one.check, one.status) == (&next.check, next.status)) {
+            let (shown, rest) = alike.split_at(MOST_ALIKE.min(alike.len()));
+            shown.iter().try_for_each(print)?;
+            if !rest.is_empty() {
+                output::line(format_args!(
+                    "{:25}and {} more, which --json lists",
+                    "",
+                    rest.len()
+                ))?;
+            }
+        }
         output::line(format_args!(
             "\nok: {}, warnings: {}, problems: {problems}, skipped: {}",
             count(Status::Ok),
