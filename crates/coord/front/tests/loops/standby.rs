@@ -306,6 +306,29 @@ fn cw_12_a_worker_with_two_running_jobs_yields_on_every_engine() {
 }
 
 #[test]
+fn cw_12_a_lone_worker_yields_at_every_eighth_wake_until_it_misses_a_job() {
+    run(async {
+        let host = Host::start_in(World::new(), 99).await;
+        host.start_jobs(2).await;
+        let yields = async || {
+            let before = host.started_jobs.get();
+            host.queue.enqueue("endless").await.unwrap();
+            run_ready_tasks().await;
+            let has_yielded = host.started_jobs.get() == before;
+            sleep(SETTLE_TIME).await;
+            assert_eq!(host.started_jobs.get(), before + 1);
+            has_yielded
+        };
+
+        for wake in 1..=25 {
+            assert_eq!(yields().await, wake <= 8 || wake % 8 == 0, "wake {wake}");
+        }
+        assert!(host.answers_at_once().await);
+        assert!(yields().await);
+    });
+}
+
+#[test]
 fn cw_12_a_worker_with_a_job_to_acknowledge_does_not_yield() {
     run(async {
         let host = Host::start(9).await;

@@ -13,6 +13,7 @@
 //!
 //! Each wait grows with the worker's own load. A *busy* worker *yields* for a moment before it claims, so it loses a
 //! race against an idle one. It also waits before it announces, so the least loaded worker takes over between two jobs.
+//! A worker that never loses seems to be alone, and yields only now and then, to notice a new rival.
 //!
 //! Three invariants keep a dropped wake from hiding a job:
 //!
@@ -67,6 +68,9 @@ const BUSY_SPREADS: f64 = 2.0;
 /// The longest time for which a busy worker yields.
 const MAX_YIELD: Duration = Duration::from_millis(10);
 
+/// After this many yields in a row without a loss, a worker yields only at one of this many wakes.
+const VAIN_YIELDS: u64 = 8;
+
 /// The time after which an announcement counts as delivered, so that the next empty poll ends the duty.
 const DELIVERY_TIME: Duration = Duration::from_millis(250);
 
@@ -104,6 +108,8 @@ struct QueueRole {
     has_rival: bool,
     /// The wakes in a row for which the worker got no job.
     misses: u32,
+    /// The wakes that have found the worker busy since it last missed a job or heard a rival.
+    unopposed_wakes: u64,
     /// The announcements that it still makes without hearing of another worker.
     announcements_left: u32,
     /// The time of its latest announcement, while it is on duty (invariant 3).
@@ -114,6 +120,7 @@ impl QueueRole {
     /// Notes another worker's announcement. It cancels a deferred wake, unless this worker is on duty (invariant 3).
     fn hear_announcement(&mut self) {
         self.has_rival = true;
+        self.unopposed_wakes = 0;
         self.announcements_left = UNANSWERED_ANNOUNCEMENTS;
         if self.wake == PendingWake::Unannounced {
             self.wake = PendingWake::Announced;
@@ -133,6 +140,7 @@ impl QueueRole {
 
         if wake != PendingWake::None && !has_claimed {
             self.misses = self.misses.saturating_add(1);
+            self.unopposed_wakes = 0;
         }
         // If the worker had to answer the wake itself after standing by, its rival is full or gone.
         if wake == PendingWake::Unannounced && has_stood_by {
@@ -223,11 +231,16 @@ impl Standby {
     /// Notes a wake, and returns whether a worker with this many running jobs should look at once.
     pub(super) fn note_wake(&mut self, queue: usize, running: usize) -> bool {
         let role = &mut self.roles[queue];
+        let is_busy = running >= BUSY_JOBS;
+        role.unopposed_wakes += u64::from(is_busy && role.wake == PendingWake::None);
+        let may_have_rival =
+            role.unopposed_wakes < VAIN_YIELDS || role.unopposed_wakes.is_multiple_of(VAIN_YIELDS);
+
         role.wake = PendingWake::Unannounced;
         role.deferral = if role.has_rival && role.misses >= MISSES_BEFORE_STANDBY {
             Some(Deferral::Standby)
         } else {
-            (running >= BUSY_JOBS).then_some(Deferral::Yield)
+            (is_busy && may_have_rival).then_some(Deferral::Yield)
         };
         role.deferral.is_none()
     }
