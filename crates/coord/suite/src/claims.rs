@@ -288,6 +288,32 @@ pub async fn cq_03_any_error_text_is_kept(world: World) {
         assert!(claim(&queue, "w").await.retry(Some(text), Some(0)).await.unwrap());
         assert_eq!(job(&queue, id).await.last_error.as_deref(), Some(text));
     }
+
+    let longest = "x".repeat(128 << 10);
+    assert!(
+        claim(&queue, "w")
+            .await
+            .retry(Some(&longest), Some(0))
+            .await
+            .unwrap()
+    );
+    assert!(job(&queue, id).await.last_error == Some(longest));
+    let huge = format!("first{}last", "€".repeat(100_000));
+    assert!(
+        claim(&queue, "w")
+            .await
+            .retry(Some(&huge), Some(0))
+            .await
+            .unwrap()
+    );
+    let stored = job(&queue, id).await.last_error.unwrap();
+    assert!(stored.starts_with("first€") && stored.contains("€ … €") && stored.ends_with("€last"));
+    assert!(
+        (127 << 10..=128 << 10).contains(&stored.len()),
+        "{}",
+        stored.len()
+    );
+
     assert!(claim(&queue, "w").await.fail(Some("\u{0}")).await.unwrap());
     assert_eq!(dead(&queue).await[0].last_error.as_deref(), Some("\u{0}"));
 }

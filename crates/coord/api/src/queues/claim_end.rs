@@ -5,6 +5,8 @@
 
 use serde::Deserialize;
 
+const MAX_ERROR_BYTES: usize = 128 << 10;
+
 /// The next state of a claimed job that is not done.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClaimEnd {
@@ -29,6 +31,27 @@ pub enum ClaimEnd {
         /// The seconds until the job is ready again.
         delay: i64,
     },
+}
+
+impl ClaimEnd {
+    /// Cuts the middle out of an error that is too long to store (CQ-03). A stack may name its cause at either end.
+    #[must_use]
+    pub fn with_short_error(mut self) -> Self {
+        const GAP: &str = " … ";
+        const KEPT: usize = (MAX_ERROR_BYTES - GAP.len()) / 2;
+
+        if let Self::Retry {
+            error: Some(text), ..
+        }
+        | Self::Fail(Some(text))
+        | Self::Decline { reason: text, .. } = &mut self
+            && text.len() > MAX_ERROR_BYTES
+        {
+            let middle = text.floor_char_boundary(KEPT)..text.ceil_char_boundary(text.len() - KEPT);
+            text.replace_range(middle, GAP);
+        }
+        self
+    }
 }
 
 /// The extent of the crash that has ended a job's previous attempt (CJ-21).

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use esker_coord::{JobState, QueueOptions};
+use esker_coord::{JobError, JobState, QueueOptions};
 use tokio::sync::Semaphore;
 
 use crate::{
@@ -172,5 +172,22 @@ fn cq_03_a_handler_does_not_go_on_when_a_suspended_process_wakes_after_its_claim
         assert_eq!((report.acked, report.lost), (1, 1));
         assert!(before.load(SeqCst) > 0);
         assert_eq!(steps.load(SeqCst), before.load(SeqCst));
+    });
+}
+
+#[test]
+fn cq_03_a_worker_stores_only_the_ends_of_a_huge_error() {
+    run(async {
+        let world = World::new();
+        let queue = world.queue();
+        let id = queue.enqueue("x").await.unwrap();
+        let worker = RunningWorker::start(&queue, quick(), async |_| {
+            Err(JobError::fail(format!("first{}last", "x".repeat(1 << 20))))
+        });
+
+        let stored = job_in(&queue, id, JobState::Dead).await.last_error.unwrap();
+        assert!(stored.starts_with("first") && stored.ends_with("last"));
+        assert!(stored.len() <= 128 << 10, "{}", stored.len());
+        worker.stop().await;
     });
 }

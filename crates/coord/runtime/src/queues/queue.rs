@@ -336,7 +336,9 @@ impl JobHandle {
     }
 
     async fn end(&self, end: ClaimEnd) -> Result<bool> {
-        let ending = self.engine.end_claim(self.queue(), self.claim.clone(), end, None);
+        let ending = self
+            .engine
+            .end_claim(self.queue(), self.claim.clone(), end.with_short_error(), None);
         Ok(ending.await?.is_some())
     }
 

@@ -209,6 +209,7 @@ impl VerdictWriter<'_> {
         }
 
         let handle = &job.handle;
+        let end = end.with_short_error();
         // A late write may have changed the count of attempts, so the store says whether the job has died (CJ-45).
         let write = || async {
             let ending = (handle.engine).end_claim(handle.queue(), handle.claim.clone(), end.clone(), crash);
