@@ -172,6 +172,7 @@ DECLARE
     gate {schema}.queue_settings;
     alone bigint[];
     spares boolean;
+    gate_notes_end boolean;
     died bigint[];
     mark {schema}.bookmark;
     has_bookmark boolean := false;
@@ -311,6 +312,7 @@ BEGIN
             IF gate.fair OR gate.rate_jobs IS NOT NULL THEN
                 PERFORM {schema}.spend(now_s, gate, cardinality(ids));
             END IF;
+            gate_notes_end := nullif(gate.concurrency IS NOT NULL OR {schema}.keeps_done(gate.options), false);
             RETURN QUERY UPDATE {schema}.jobs j SET
                     state = CASE WHEN j.attempts + 1 < j.max_attempts THEN 'processing' ELSE 'final_attempt' END,
                     attempts = j.attempts + 1, token = request_tokens[p.request],
@@ -318,7 +320,7 @@ BEGIN
                     claim_expires_at = {schema}.after(now_s, j.visibility_timeout_s),
                     written_by = pg_current_xact_id(), crash = CASE WHEN j.id = ANY (alone) THEN 'worker' ELSE j.crash END,
                     unique_key = CASE WHEN j.key_until_done THEN j.unique_key END, former_key = coalesce(j.unique_key, j.former_key),
-                    notes_end = j.notes_end OR nullif(gate.concurrency IS NOT NULL OR {schema}.keeps_done(gate.options), false)
+                    notes_end = j.notes_end OR gate_notes_end
                 FROM unnest(ids, requests) WITH ORDINALITY AS p (id, request, rank)
                 WHERE j.id = ANY (ids) AND j.id = p.id
                 RETURNING p.request, p.rank, {schema}.changed(j), CASE WHEN j.id = ANY (alone) THEN 'alone' ELSE j.state END,
