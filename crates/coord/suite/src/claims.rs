@@ -289,7 +289,7 @@ pub async fn cq_03_any_error_text_is_kept(world: World) {
         assert_eq!(job(&queue, id).await.last_error.as_deref(), Some(text));
     }
 
-    let longest = "x".repeat(128 << 10);
+    let longest = "x".repeat(1 << 20);
     assert!(
         claim(&queue, "w")
             .await
@@ -298,7 +298,7 @@ pub async fn cq_03_any_error_text_is_kept(world: World) {
             .unwrap()
     );
     assert!(job(&queue, id).await.last_error == Some(longest));
-    let huge = format!("first{}last", "€".repeat(100_000));
+    let huge = format!("first{}last", "€".repeat(400_000));
     assert!(
         claim(&queue, "w")
             .await
@@ -308,11 +308,7 @@ pub async fn cq_03_any_error_text_is_kept(world: World) {
     );
     let stored = job(&queue, id).await.last_error.unwrap();
     assert!(stored.starts_with("first€") && stored.contains("€ … €") && stored.ends_with("€last"));
-    assert!(
-        (127 << 10..=128 << 10).contains(&stored.len()),
-        "{}",
-        stored.len()
-    );
+    assert!((1023 << 10..=1 << 20).contains(&stored.len()), "{}", stored.len());
 
     assert!(claim(&queue, "w").await.fail(Some("\u{0}")).await.unwrap());
     assert_eq!(dead(&queue).await[0].last_error.as_deref(), Some("\u{0}"));

@@ -5,7 +5,7 @@
 
 use serde::Deserialize;
 
-const MAX_ERROR_BYTES: usize = 128 << 10;
+const MAX_ERROR_BYTES: usize = 1 << 20;
 
 /// The next state of a claimed job that is not done.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -187,7 +187,7 @@ fn cq_03_a_worker_stores_only_the_ends_of_a_huge_error() {
 
         let stored = job_in(&queue, id, JobState::Dead).await.last_error.unwrap();
         assert!(stored.starts_with("first") && stored.ends_with("last"));
-        assert!(stored.len() <= 128 << 10, "{}", stored.len());
+        assert!(stored.len() <= 1 << 20, "{}", stored.len());
         worker.stop().await;
     });
 }
