@@ -77,7 +77,8 @@ def reinstall_with_pnpm(sample):
     with tarfile.open(sample.folder / "esker.tgz", "w:gz", compresslevel=0) as tarball:
         tarball.add(package, "package")
     shutil.rmtree(package)
-    run(sample, "pnpm", "add", "--offline", "--config.update-notifier=false", "./esker.tgz")
+    # Without its install script, pnpm is a shell script that names no interpreter.
+    run(sample, "sh", "-c", "pnpm add --offline --config.update-notifier=false ./esker.tgz")
     assert (sample.folder / "node_modules/esker").is_symlink()
 
 
