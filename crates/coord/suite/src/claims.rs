@@ -297,7 +297,7 @@ pub async fn cq_03_any_error_text_is_kept(world: World) {
             .await
             .unwrap()
     );
-    assert!(job(&queue, id).await.last_error == Some(longest));
+    assert_eq!(job(&queue, id).await.last_error, Some(longest));
     let huge = format!("first{}last", "€".repeat(400_000));
     assert!(
         claim(&queue, "w")
