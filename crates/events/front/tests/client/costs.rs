@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use esker_db_sqlite::rusqlite::Connection;
 use esker_events::{
-    Event, EventFields as _, Events, Filter, Keys, NO_TAGS, Options, Outcome, Preset, Rejection, Update,
-    api::Clock,
+    Event, EventFields as _, Events, Filter, Keys, NO_TAGS, Options, Outcome, Rejection, Update, api::Clock,
 };
 use esker_events_sqlite::{Settings, SqliteStore};
 use esker_testing::postgres::Database;
@@ -230,7 +229,10 @@ async fn store_s09_a_client_indexes_old_and_new_events_before_its_first_search()
 #[cfg(feature = "search")]
 #[test]
 fn store_s09_a_search_needs_no_runtime() {
-    for preset in [Preset::client(), Preset::relay("wss://relay.example")] {
+    for preset in [
+        esker_events::Preset::client(),
+        esker_events::Preset::relay("wss://relay.example"),
+    ] {
         let store = TempStore::new();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let events = runtime.block_on(preset.open(&store.url)).unwrap();
@@ -259,8 +261,8 @@ async fn store_s10_an_apps_search_waits_for_the_index_only_as_long_as_its_budget
     assert_eq!(holder.count(search()).await.unwrap(), 0);
     std::os::unix::fs::symlink(search_folder(&held.path), search_folder(&waiting.path)).unwrap();
 
-    let preset =
-        Preset::client().options(|options| options.query_budget = std::time::Duration::from_millis(20));
+    let preset = esker_events::Preset::client()
+        .options(|options| options.query_budget = std::time::Duration::from_millis(20));
     let events = preset.open(&waiting.url).await.unwrap();
     let found = events.query(search()).await;
     assert!(
