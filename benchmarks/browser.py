@@ -15,8 +15,10 @@ from pages import Table
 
 ROUNDS = 3
 TITLES = {f"the same while others write, {count}": f"feed of {count} quiet authors" for count in (100, 300)}
+# The store remembers the community's limits, so the other relays on it must lift them.
+OPEN = ["--set", "policy.readers=all", "--set", "rooms.enabled=false"]
 # Esker's columns, each with its arguments for `bench app`.
-SET_UPS = {"Esker": [], "smallest": ["--set", "relay.compression=smallest"], "community": ["--community"]}
+SET_UPS = {"Esker": OPEN, "smallest": [*OPEN, "--set", "relay.compression=smallest"], "community": ["--community"]}
 
 
 @dataclass
@@ -61,7 +63,7 @@ class Comparison:
 
     def add_ingest(self, table: Table, events: int) -> None:
         """Measures all rounds. One more comes first, because the first write merges the newly built search index."""
-        with harness.serve(self.store) as own:
+        with harness.serve(self.store, *OPEN) as own:
             for number in range(ROUNDS + 1):
                 for column, relay in {"Esker": own, **self.peers}.items():
                     figures = self.store.bench(
