@@ -134,7 +134,7 @@ def measure(
     plain.run("import", "--no-verify", corpus)
     corpus.unlink()
     copy(plain, rooms)
-    rooms.run("import", "--no-verify", private)
+    rooms.run("import", "--no-verify", "--include-private", private)
     private.unlink()
     seconds = sum(rooms.seconds("room", "adopt", room, "--admin", authors[0], *ROOMS_ON) for room in ROOMS)
     upgrade.add("giving the stored events their audiences", engine, seconds)
