@@ -3,7 +3,7 @@
 use esker_coord_runtime::{Inspection, ScheduleQuery, Store, engine};
 use maud::{Markup, html};
 
-use crate::page::{Problem, View, button, queue_name, table, time};
+use crate::page::{Problem, View, button, page_link, queue_name, table, time};
 
 /// The schedules on one page.
 const PAGE: i64 = 50;
@@ -33,12 +33,7 @@ pub(crate) async fn schedule_table(
             .await?
             .is_empty()
     {
-        let fields = [("schedules", prefix), ("after", &last.name)];
-        next = Some(
-            form_urlencoded::Serializer::new(String::new())
-                .extend_pairs(fields)
-                .finish(),
-        );
+        next = Some(page_link(&[("schedules", prefix), ("after", &last.name)]));
     }
 
     let rows = html! {
@@ -60,7 +55,7 @@ pub(crate) async fn schedule_table(
     Ok(html! {
         (table(&["Schedule", "When", "Queue", "Next", ""], &rows, "No schedules."))
         @if !schedules.is_empty() && found.scheduler().is_none() { p.alarm { "No process is running these schedules." } }
-        @if let Some(next) = &next { p { a href={ "?" (next) } { "Next schedules" } } }
+        @if let Some(next) = &next { p { a href=(next) { "Next schedules" } } }
         @if next.is_some() || !prefix.is_empty() || !after.is_empty() {
             form.line role="search" aria-label="Schedules" {
                 label { span { "List the schedules whose names begin with" } input type="search" name="schedules" value=(prefix); }
