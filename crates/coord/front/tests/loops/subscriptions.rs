@@ -281,7 +281,8 @@ fn cs_32_idle_streams_poll_together_and_read_nothing() {
         sleep(INTERVAL / 10).await;
 
         let polls = || world.script.calls("newest_offset");
-        let (began, polls_before) = (Instant::now(), polls());
+        let began = Instant::now();
+        let polls_before = polls();
         let mut moments = 0;
         while polls() < polls_before + 50 {
             world.script.called("newest_offset", polls() + 1).await;

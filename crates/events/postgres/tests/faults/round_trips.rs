@@ -17,16 +17,16 @@ use crate::open_behind;
 
 type RoundTrips = Arc<Mutex<Vec<Vec<u8>>>>;
 
-/// A proxy that records what clients send.
+/// Records what clients send.
 ///
 /// It shares the driver's thread, so it forwards nothing until the driver has sent all that it can. On another thread,
 /// an early answer would split a round trip that the driver writes in several pieces.
-struct Tap {
+struct RecordingProxy {
     url: String,
     round_trips: RoundTrips,
 }
 
-impl Tap {
+impl RecordingProxy {
     async fn to(url: &str) -> Self {
         let (user, rest) = url.rsplit_once('@').unwrap();
         let (server, database) = rest.split_once('/').unwrap();
@@ -34,7 +34,8 @@ impl Tap {
         let url = format!("{user}@{}/{database}", listener.local_addr().unwrap());
 
         let round_trips = RoundTrips::default();
-        let (server, recorded) = (server.to_owned(), round_trips.clone());
+        let server = server.to_owned();
+        let recorded = round_trips.clone();
         tokio::spawn(async move {
             loop {
                 let (client, _) = listener.accept().await.unwrap();
@@ -54,7 +55,8 @@ impl Tap {
 async fn forward(mut client: TcpStream, mut server: TcpStream, round_trips: RoundTrips) -> io::Result<()> {
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
-    let (mut request, mut answer) = (vec![0; 1 << 20], vec![0; 1 << 20]);
+    let mut request = vec![0; 1 << 20];
+    let mut answer = vec![0; 1 << 20];
     let mut is_answered = true;
     loop {
         tokio::select! {
@@ -81,8 +83,8 @@ async fn forward(mut client: TcpStream, mut server: TcpStream, round_trips: Roun
 #[ignore = "needs PostgreSQL"]
 async fn store_w16_a_new_event_takes_three_round_trips_and_holds_the_lock_over_one() {
     let database = Database::new();
-    let tap = Tap::to(&database.url()).await;
-    let store = open_behind(&tap.url, &database, "1h").await;
+    let proxy = RecordingProxy::to(&database.url()).await;
+    let store = open_behind(&proxy.url, &database, "1h").await;
     let is_wake = |trip: &String| trip.contains("pg_notify") || trip.contains(store.database().origin());
 
     // The last two are just below the limits of 32 events and 64 KiB.
@@ -95,12 +97,12 @@ async fn store_w16_a_new_event_takes_three_round_trips_and_holds_the_lock_over_o
             let events: Vec<_> = (0..count).map(sign).map(Arc::new).collect();
             let ids = events.iter().map(|event| event.id()).collect();
 
-            tap.take_round_trips();
+            proxy.take_round_trips();
             assert!(!store.contains(ids).await.unwrap().contains(&true));
             let outcomes = store.insert_batch(events).await;
             assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Stored));
 
-            let mut trips = tap.take_round_trips();
+            let mut trips = proxy.take_round_trips();
             trips.retain(|trip| !is_wake(trip));
             fewest = [fewest, Some(trips)].into_iter().flatten().min_by_key(Vec::len);
         }
