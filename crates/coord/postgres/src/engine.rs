@@ -11,7 +11,9 @@ use esker_db_postgres::{Batcher, Call, Database, Options};
 use crate::{
     Error, SCHEMA,
     queues::results::ReportResult,
-    queues::{Ack, Enqueue, bookmarks::SnapshotWatch, exchange::ExchangeCall},
+    queues::{
+        Enqueue, acks::Ack, batch_claims::BatchPolicy, bookmarks::SnapshotWatch, exchange::ExchangeCall,
+    },
     secrets,
     streams::{Publish, newest_offsets::NewestOffset},
     workflows::step_batches::{LoadSteps, SaveStep},
@@ -27,6 +29,7 @@ pub struct PostgresEngine {
     pub(crate) exchanges: Batcher<ExchangeCall>,
     /// Detects an old snapshot that blocks the vacuum, so that claims can skip the rows of finished jobs.
     pub(crate) snapshots: Arc<SnapshotWatch>,
+    pub(crate) batch_policy: BatchPolicy,
     pub(crate) acks: Batcher<Ack>,
     /// Calls that save the result of a workflow step.
     pub(crate) saves: Batcher<SaveStep>,
@@ -52,6 +55,7 @@ impl PostgresEngine {
             enqueues: Batcher::new(&database),
             exchanges: Batcher::new(&database),
             snapshots: Arc::default(),
+            batch_policy: BatchPolicy::default(),
             acks: Batcher::new(&database),
             saves: Batcher::new(&database),
             results: Batcher::new(&database),
@@ -63,6 +67,14 @@ impl PostgresEngine {
     /// The database handle beneath.
     pub fn database(&self) -> &Database {
         &self.database
+    }
+
+    /// Makes even a claim of one job a batch claim, so that a test of any rule can check those (CQ-29).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn batching_all_claims(mut self) -> Self {
+        self.batch_policy.batches_all = true;
+        self
     }
 
     /// Runs an operation that continues when its future is dropped (CX-10).

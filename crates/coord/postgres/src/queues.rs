@@ -1,6 +1,6 @@
-//! Queues: enqueues and acknowledgements, and operations on single jobs (CQ-*).
+//! Queues: enqueues, and operations on single jobs (CQ-*).
 //!
-//! [`Enqueue`] and [`Ack`] use group commit: the database handle collects concurrent calls, and runs them as
+//! [`Enqueue`] uses group commit: the database handle collects concurrent calls, and runs them as
 //! one statement. A call that an open transaction blocks moves to a separate queue, its lane, so that it does
 //! not delay the others. Claims are in `exchange.rs`.
 //!
@@ -17,6 +17,8 @@
 //! `None`, for which the SQL function `clock` reads the server's time. `with_claim` passes the time, queue, job id,
 //! token and worker as `$1` to `$5`.
 
+pub(crate) mod acks;
+pub(crate) mod batch_claims;
 pub(crate) mod bookmarks;
 pub(crate) mod ended;
 mod engine;
@@ -176,97 +178,6 @@ pub(crate) async fn find_by_key(
     Ok(rows.first().map(|row| row.get(0)))
 }
 
-/// The claims that one caller acknowledges.
-pub(crate) struct Ack {
-    pub(crate) queue: Name,
-    pub(crate) claims: Vec<Claim>,
-}
-
-impl Call for Ack {
-    /// For each claim, whether it was still valid, so that its job is done.
-    type Answer = Vec<bool>;
-
-    /// An acknowledgement has a high fixed cost, so larger batches are worth their wait.
-    const IN_FLIGHT: usize = 1;
-
-    fn weight(&self) -> usize {
-        self.claims.len()
-    }
-
-    async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<Vec<bool>>, DatabaseError> {
-        if let [call] = calls
-            && let [claim] = &call.claims[..]
-        {
-            let is_acked = single_row::ack(database, &call.queue, claim).await?;
-            database.note_dead_rows("jobs", u64::from(is_acked));
-            return Ok(vec![vec![is_acked]]);
-        }
-
-        let all = calls
-            .iter()
-            .flat_map(|call| call.claims.iter().map(|claim| (&call.queue, claim)));
-        let claims = Claims::new(database.now(), all);
-        let rows = database.write(Claims::ACK, &claims.parameters()).await?;
-        database.note_dead_rows("jobs", rows.len() as u64);
-
-        let mut acked = claims.acked(&rows).into_iter();
-        Ok(calls
-            .iter()
-            .map(|call| acked.by_ref().take(call.claims.len()).collect())
-            .collect())
-    }
-}
-
-/// Claims as parameters of a statement.
-pub(crate) struct Claims<'a> {
-    now: Option<i64>,
-    queues: Vec<&'a str>,
-    ids: Vec<i64>,
-    tokens: Vec<i64>,
-    workers: Vec<Cow<'a, str>>,
-}
-
-impl<'a> Claims<'a> {
-    /// Returns a row for each valid claim, with its position in the arrays, counted from 1.
-    pub(crate) const ACK: &'static str = "SELECT * FROM {schema}.ack($1, $2, $3, $4, $5)";
-
-    pub(crate) fn new(now: Option<i64>, claims: impl Iterator<Item = (&'a Name, &'a Claim)>) -> Self {
-        let mut all = Self {
-            now,
-            queues: Vec::new(),
-            ids: Vec::new(),
-            tokens: Vec::new(),
-            workers: Vec::new(),
-        };
-        for (queue, claim) in claims {
-            all.queues.push(queue.as_str());
-            all.ids.push(claim.id);
-            all.tokens.push(claim.token);
-            all.workers.push(escape(claim.worker.as_str()));
-        }
-        all
-    }
-
-    pub(crate) fn parameters(&self) -> [Parameter<'_>; 5] {
-        [
-            (&self.now, Type::INT8),
-            (&self.queues, Type::TEXT_ARRAY),
-            (&self.ids, Type::INT8_ARRAY),
-            (&self.tokens, Type::INT8_ARRAY),
-            (&self.workers, Type::TEXT_ARRAY),
-        ]
-    }
-
-    /// For each claim, whether the statement [`ACK`](Self::ACK) found it valid.
-    pub(crate) fn acked(&self, rows: &[Row]) -> Vec<bool> {
-        let mut acked = vec![false; self.ids.len()];
-        for row in rows {
-            acked[usize::try_from(row.get::<_, i64>(0) - 1).expect("positions are counted from 1")] = true;
-        }
-        acked
-    }
-}
-
 /// Returns whether the job is pending again, or null if the claim is not valid.
 const END: &str = "SELECT {schema}.end_claim($1, $2, $3, $4, $5, $6, $7, $8, $9)";
 
@@ -313,9 +224,9 @@ pub(crate) async fn end(
 }
 
 /// The state `final_attempt` makes the job dead if its claim expires.
-const SET_ATTEMPTS: &str = "UPDATE {schema}.jobs \
-    SET attempts = $6, state = CASE WHEN $6 < max_attempts THEN 'processing' ELSE 'final_attempt' END \
-    WHERE queue = $2 AND id = $3 AND token = $4 AND worker = $5 AND claim_expires_at >= {schema}.clock($1)";
+const SET_ATTEMPTS: &str = "UPDATE {schema}.jobs j SET attempts = $6, claim_expires_at = {schema}.deadline(j), \
+        state = CASE WHEN $6 < max_attempts THEN 'processing' ELSE 'final_attempt' END \
+    WHERE id = $3 AND {schema}.is_held(j, $2, $4, $5, {schema}.clock($1))";
 
 /// Sets the number of attempts that a claimed job has used (CJ-21).
 pub(crate) async fn set_attempts(
@@ -328,8 +239,8 @@ pub(crate) async fn set_attempts(
     Ok(())
 }
 
-const ADD_OPTIONS: &str = "UPDATE {schema}.jobs SET options = coalesce(options, '{}')::jsonb || $6::jsonb \
-    WHERE queue = $2 AND id = $3 AND token = $4 AND worker = $5 AND claim_expires_at >= {schema}.clock($1) \
+const ADD_OPTIONS: &str = "UPDATE {schema}.jobs j SET options = coalesce(options, '{}')::jsonb || $6::jsonb \
+    WHERE id = $3 AND {schema}.is_held(j, $2, $4, $5, {schema}.clock($1)) \
         AND (options IS NULL OR options::jsonb || $6::jsonb <> options::jsonb)";
 
 /// Merges options into those of a claimed job. Writes nothing if the job already has them.

@@ -37,7 +37,9 @@ pub const SCHEMA: Schema = Schema {
     functions: concat!(
         include_str!("schema/functions.sql"),
         include_str!("queues/bookmarks.sql"),
+        include_str!("queues/batch_claims.sql"),
         include_str!("queues/claims.sql"),
+        include_str!("queues/acks.sql"),
         include_str!("streams/streams.sql"),
         include_str!("queues/key_locks.sql"),
         include_str!("streams/stream_locks.sql"),

@@ -45,7 +45,8 @@ BEGIN
     ELSIF list = 'running' THEN
         RETURN QUERY (SELECT j.id, 0::bigint FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state = 'processing' ORDER BY j.claim_expires_at LIMIT most)
             UNION ALL (SELECT j.id, 0 FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state = 'final_attempt' ORDER BY j.claim_expires_at LIMIT most)
-            UNION ALL (SELECT j.id, 0 FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state = 'expired_claim' ORDER BY j.id, j.queue LIMIT most);
+            UNION ALL (SELECT j.id, 0 FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state = 'expired_claim' ORDER BY j.id, j.queue LIMIT most)
+            UNION ALL (SELECT j.id, 0 FROM {schema}.batch_claims b, {schema}.batch_jobs(b) j WHERE b.queue = queue_name LIMIT most);
     ELSE
         WHILE most > 0 LOOP
             SELECT j.priority INTO level FROM {schema}.jobs j

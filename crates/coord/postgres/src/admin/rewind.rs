@@ -13,16 +13,19 @@ use tokio_postgres::types::Type;
 use crate::Error;
 
 /// Restarts at the current time each claim of queue `$2` that began more than `$3` seconds in the future. Returns an
-/// empty row for each. The two states of a claimed job are searched apart, because each has its own index.
+/// empty row for each. The three kinds of claims are searched apart, because each has its own index.
 ///
 /// The clock is read after the snapshot is taken, so a claim that was just made cannot appear to be in the future.
 const CUT_LEASES: &str = "WITH c AS MATERIALIZED (SELECT {schema}.clock($1) AS now_s), \
     claims AS (UPDATE {schema}.jobs j \
-        SET claimed_at = now_s, claim_expires_at = least(j.claim_expires_at, {schema}.after(now_s, j.visibility_timeout_s)) \
+        SET claimed_at = now_s, state = {schema}.state_of(j), \
+            claim_expires_at = least({schema}.deadline(j), {schema}.after(now_s, j.visibility_timeout_s)) \
         FROM c WHERE j.id IN (SELECT id FROM {schema}.jobs WHERE queue = $2 AND state = 'processing' \
                 AND claimed_at - $3 > now_s \
             UNION ALL SELECT id FROM {schema}.jobs WHERE queue = $2 AND state = 'final_attempt' \
-                AND claimed_at - $3 > now_s) AND j.claimed_at - $3 > now_s RETURNING 1) \
+                AND claimed_at - $3 > now_s \
+            UNION ALL SELECT unnest(jobs) FROM {schema}.batch_claims WHERE queue = $2 AND claimed_at - $3 > now_s) \
+        AND j.claimed_at - $3 > now_s RETURNING 1) \
     SELECT FROM claims";
 
 /// Lists each schedule's name, its rule of when it is due, and its next due time, along with the current time.

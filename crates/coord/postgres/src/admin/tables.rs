@@ -54,7 +54,7 @@ fn source(table: Table) -> &'static str {
             "(SELECT coalesce(bool_or(keeps_journal), false) AS keeps_journal, count(*) FROM {schema}.queues WHERE name = $1) q \
              LEFT JOIN {schema}.queue_settings s ON queue = $1 WHERE count > 0 OR queue IS NOT NULL"
         }
-        Table::Jobs => "{schema}.jobs WHERE queue = $1 AND id > $2 ORDER BY id",
+        Table::Jobs => "{schema}.jobs j WHERE queue = $1 AND id > $2 ORDER BY id",
         Table::DeadJobs => "{schema}.dead_jobs WHERE queue = $1 AND id > $2 ORDER BY id",
         Table::DoneJobs => "{schema}.done_jobs WHERE queue = $1 AND id > $2 ORDER BY id",
         Table::Steps => {
@@ -155,6 +155,7 @@ fn delete(kind: ObjectKind) -> &'static str {
              keys AS (DELETE FROM {schema}.idempotency_keys WHERE queue = $1), \
              live AS (DELETE FROM {schema}.jobs j WHERE queue = $1 \
                 RETURNING CASE WHEN coalesce(serial_key, tenant) IS NOT NULL THEN {schema}.leave_key(j)::text END), \
+             batches AS (DELETE FROM {schema}.batch_claims WHERE queue = $1), \
              dead AS (DELETE FROM {schema}.dead_jobs WHERE queue = $1), \
              done AS (DELETE FROM {schema}.done_jobs WHERE queue = $1) \
              DELETE FROM {schema}.queue_settings WHERE queue = $1"
@@ -217,10 +218,11 @@ fn select_sql(table: Table) -> String {
         // A queue may have no row of settings. Its required columns then read as 0.
         let is_optional =
             ["concurrency", "rate_jobs", "rate_seconds", "isolate", "options"].contains(&column);
-        if table == Table::Queue && !is_optional {
-            format!("coalesce({column}{cast}, 0) AS {column}")
-        } else {
-            format!("{column}{cast} AS {column}")
+        match (table, column) {
+            (Table::Queue, _) if !is_optional => format!("coalesce({column}{cast}, 0) AS {column}"),
+            (Table::Jobs, "state") => "{schema}.state_of(j) AS state".to_owned(),
+            (Table::Jobs, "claim_expires_at") => "{schema}.deadline(j) AS claim_expires_at".to_owned(),
+            _ => format!("{column}{cast} AS {column}"),
         }
     });
 

@@ -13,7 +13,8 @@
 -- 3. Before each use, `advance_bookmark` adds the rows of all transactions that the snapshot did not see.
 --    It is STABLE, so all its reads share one snapshot, which becomes that of the new bookmark.
 --
--- So a client reads each dead entry a few times, and not once for every claim.
+-- So a client reads each dead entry a few times, and not once for every claim. The jobs of a batch claim would look
+-- ready to a bookmark, so its owner splits those claims first, and makes none.
 
 DO $$
 BEGIN
@@ -244,6 +245,9 @@ BEGIN
         mark.running := ARRAY(SELECT j.id FROM {schema}.jobs j WHERE j.id = ANY (mark.running || claimed)
             AND CASE WHEN j.queue = queue_name THEN j.state IN ('processing', 'final_attempt') END);
     END IF;
+    IF has_limit THEN
+        mark.running := mark.running || ARRAY(SELECT ({schema}.batch_jobs(b)).id FROM {schema}.batch_claims b WHERE b.queue = queue_name);
+    END IF;
 
     mark.origin := origin;
     mark.next_writer := next_writer;
@@ -303,6 +307,7 @@ DECLARE
 BEGIN
     FOR i IN 1 .. cardinality(queue_names) LOOP
         SELECT s.concurrency INTO concurrency FROM {schema}.queue_settings s WHERE s.queue = queue_names[i];
+        PERFORM {schema}.split_batch_claim(b) FROM {schema}.batch_claims b WHERE b.queue = queue_names[i];
         mark := {schema}.advance_bookmark(
             now_s, queue_names[i], bookmarks[i]::{schema}.bookmark, concurrency IS NOT NULL);
         IF mark.first_unsettled IS NOT NULL THEN

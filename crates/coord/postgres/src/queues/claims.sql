@@ -103,10 +103,11 @@ BEGIN
     RETURN died;
 END $$;
 
--- Has a row for each claim and job of a queue that has expired, and for each row of `unsettled_keys`. After them comes a 2
--- if the queue has settings.
+-- Has a 0 for each batch claim of a queue that must be split. Then comes a 1 for each claim and job that has expired and for each
+-- row of `unsettled_keys`, and a 2 if the queue has settings.
 CREATE OR REPLACE FUNCTION {schema}.overdue(now_s bigint, queue_name text) RETURNS SETOF int LANGUAGE sql STABLE
-AS $$ SELECT 1 FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state = 'processing' AND j.claim_expires_at < now_s
+AS $$ SELECT 0 FROM {schema}.batch_claims b WHERE b.queue = queue_name AND {schema}.is_stale(b, now_s)
+    UNION ALL SELECT 1 FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state = 'processing' AND j.claim_expires_at < now_s
     UNION ALL SELECT 1 FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state = 'final_attempt' AND j.claim_expires_at < now_s
     UNION ALL SELECT 1 FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim', 'waiting', 'tenant_waiting')
         AND j.expires_at IS NOT NULL AND j.expires_at <= now_s
@@ -137,18 +138,20 @@ AS $$ SELECT ARRAY[job.id, octet_length(job.payload),
 -- `worker`, so that `expire_claims` does not spare it.
 --
 -- A request ends before a job below its minimum priority, or above its maximum risk. A last attempt has the risk 1, or 2 if it must run
--- alone. With `request_bookmarks`, the searches start at those (`bookmarks.sql`).
+-- alone. With `request_bookmarks`, the searches start at those (`bookmarks.sql`). A queue's only request begins with a batch
+-- claim if that has at least its `request_batch_sizes` (`batch_claims.sql`).
 --
 -- One result carries all kinds of rows, to save round trips. If `request` is
---   1 or more: the row is a job of that request, and `rank` is its order. A row without an id stands for the risky job
---     that has ended the request, and its state is `last_attempt` or `suspect`;
+--   1 or more: the row is a job of that request, and `rank` is its order. The jobs of a batch claim have the rank 0, and are
+--     in the order of `run_at` and `id`. A row without an id stands for the risky job that has ended the request, and its
+--     state is `last_attempt` or `suspect`;
 --   0: the row is a job that has died of an expiry, without its payload, and `rank` is its queue's first request;
 --   -2: `state` is a queue's new bookmark, and `rank` is the queue's first request.
 CREATE OR REPLACE FUNCTION {schema}.claim_many(
     given_now bigint, request_queues text[], request_workers text[], request_tokens bigint[], request_counts bigint[],
     max_expired bigint, max_bytes bigint, request_isolates boolean[] DEFAULT NULL,
     request_min_priorities bigint[] DEFAULT NULL, request_max_risks int[] DEFAULT NULL,
-    request_bookmarks text[] DEFAULT NULL
+    request_bookmarks text[] DEFAULT NULL, request_batch_sizes int[] DEFAULT NULL
 ) RETURNS TABLE (
     request int, rank bigint, id bigint, state text, payload bytea, priority bigint, run_at bigint,
     attempts bigint, max_attempts bigint, visibility_timeout_s bigint, backoff_base_s bigint,
@@ -167,7 +170,7 @@ DECLARE
     below bigint;
     lowest bigint;
     level bigint;
-    -- 1 if expiries or unsettled keys come first, 2 if only settings apply, and otherwise null.
+    -- The first row of `overdue`.
     overdue_kind int;
     gate {schema}.queue_settings;
     alone bigint[];
@@ -176,6 +179,7 @@ DECLARE
     died bigint[];
     mark {schema}.bookmark;
     has_bookmark boolean := false;
+    batch_rows tid[];
     -- The result of `pick` for each job.
     due bigint[];
     picked bigint[];
@@ -203,6 +207,7 @@ BEGIN
         IF request_bookmarks IS NOT NULL THEN
             -- The gate comes first, so that the bookmark counts the jobs of the claim that has just left it.
             gate := {schema}.enter_gate(queue_name);
+            PERFORM {schema}.split_batch_claim(b) FROM {schema}.batch_claims b WHERE b.queue = queue_name;
             mark := request_bookmarks[current_request]::{schema}.bookmark;
             mark := {schema}.advance_bookmark(now_s, queue_name, mark, gate.concurrency IS NOT NULL);
             has_bookmark := mark.origin IS NOT NULL;
@@ -214,7 +219,12 @@ BEGIN
                 gate := {schema}.enter_gate(queue_name);
             END IF;
         END IF;
-        IF overdue_kind = 1 THEN
+        IF overdue_kind = 0 THEN
+            -- A worker in SQL may leave its transaction open, so it must not lock the jobs that others run.
+            PERFORM {schema}.split_batch_claim(b, CASE WHEN request_max_risks IS NULL THEN now_s END)
+                FROM {schema}.batch_claims b WHERE b.queue = queue_name AND {schema}.is_stale(b, now_s);
+        END IF;
+        IF overdue_kind <= 1 THEN
             spares := gate.isolate IS NOT FALSE
                 AND (request_isolates[current_request] OR request_max_risks[current_request] < 2) IS TRUE;
             IF has_bookmark THEN
@@ -244,6 +254,24 @@ BEGIN
             IF has_bookmark AND gate.fair THEN
                 mark := {schema}.advance_bookmark(now_s, queue_name, mark, gate.concurrency IS NOT NULL);
             END IF;
+        END IF;
+        gate_notes_end := nullif(gate.concurrency IS NOT NULL OR {schema}.keeps_done(gate.options), false);
+        taken := 0;
+        bytes := 0;
+        IF wanted >= request_batch_sizes[current_request] AND next_request = current_request + 1 AND request_bookmarks IS NULL
+            AND gate.concurrency IS NULL AND gate.rate_jobs IS NULL AND gate.fair IS NOT TRUE
+        THEN
+            SELECT b.job_rows, cardinality(b.job_rows), b.bytes INTO batch_rows, taken, bytes
+                FROM {schema}.begin_batch_claim(
+                    now_s, queue_name, request_tokens[current_request], request_batch_sizes[current_request], wanted, lowest, max_bytes) b;
+            RETURN QUERY UPDATE {schema}.jobs j SET attempts = j.attempts + 1, token = request_tokens[current_request],
+                    worker = (SELECT request_workers[current_request]), claimed_at = now_s, notes_end = j.notes_end OR gate_notes_end
+                WHERE j.ctid = ANY (batch_rows)
+                RETURNING current_request, 0::bigint, {schema}.changed(j), 'processing'::text, j.payload, j.priority, j.run_at,
+                    j.attempts, j.max_attempts, j.visibility_timeout_s, j.backoff_base_s, j.dead_letter_retention_s, j.worker,
+                    j.claimed_at, {schema}.deadline(j), j.created_at, j.expires_at, j.boundary, j.last_error,
+                    NULL::bigint, j.trace_context, j.tenant, j.serial_key, j.former_key;
+            wanted := wanted - taken;
         END IF;
         picked := '{}';
         picked_count := 0;
@@ -277,8 +305,6 @@ BEGIN
         END LOOP;
         ids := '{}';
         requests := '{}';
-        taken := 0;
-        bytes := 0;
         -- Deals the jobs to the requests in order. The fields of `picked[i]` are 1 id, 2 payload bytes, 3 risk,
         -- 4 priority and 5 visibility timeout.
         <<sharing>>
@@ -312,7 +338,6 @@ BEGIN
             IF gate.fair OR gate.rate_jobs IS NOT NULL THEN
                 PERFORM {schema}.spend(now_s, gate, cardinality(ids));
             END IF;
-            gate_notes_end := nullif(gate.concurrency IS NOT NULL OR {schema}.keeps_done(gate.options), false);
             RETURN QUERY UPDATE {schema}.jobs j SET
                     state = CASE WHEN j.attempts + 1 < j.max_attempts THEN 'processing' ELSE 'final_attempt' END,
                     attempts = j.attempts + 1, token = request_tokens[p.request],
@@ -348,7 +373,7 @@ BEGIN
             claim_expires_at = {schema}.after(now_s, j.visibility_timeout_s),
             written_by = pg_current_xact_id(),
             unique_key = CASE WHEN j.key_until_done THEN j.unique_key END, former_key = coalesce(j.unique_key, j.former_key)
-        WHERE NOT EXISTS (SELECT FROM {schema}.overdue(now_s, queue_name)) AND j.ctid = (SELECT c.ctid FROM {schema}.jobs c
+        WHERE NOT EXISTS (SELECT FROM {schema}.overdue(now_s, queue_name) o WHERE o > 0) AND j.ctid = (SELECT c.ctid FROM {schema}.jobs c
             WHERE c.run_at <= now_s AND c.token IS NULL AND c.crash IS NULL AND c.ctid = (SELECT f.ctid FROM {schema}.jobs f
                 WHERE f.queue = queue_name AND f.state IN ('pending', 'expired_claim')
                 ORDER BY f.priority DESC, f.run_at, f.turn, f.id LIMIT 1)
@@ -365,38 +390,6 @@ BEGIN
     RETURN claimed;
 END $$;
 
--- Deletes the jobs whose claims have not expired. Returns the positions of those claims in the arguments.
-CREATE OR REPLACE FUNCTION {schema}.ack(
-    given_now bigint, queues text[], ids bigint[], tokens bigint[], workers text[]
-) RETURNS SETOF bigint LANGUAGE plpgsql
-SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan SET enable_nestloop = off
-AS $$
-DECLARE
-    now_s bigint := {schema}.clock(given_now);
-BEGIN
-    RETURN QUERY WITH acked AS (DELETE FROM {schema}.jobs j
-        USING unnest(queues, ids, tokens, workers) WITH ORDINALITY AS c (queue, id, token, worker, rank)
-        WHERE j.id = ANY (ids) AND j.id = c.id AND j.queue = c.queue AND j.token = c.token AND j.worker = c.worker
-            AND j.claim_expires_at >= now_s
-        RETURNING c.rank, {schema}.ended(j, 'done', NULL, now_s)) SELECT a.rank FROM acked a;
-END $$;
-
--- As `ack`, for one claim. Returns whether it was valid.
-CREATE OR REPLACE FUNCTION {schema}.ack_one(given_now bigint, queue_name text, job bigint, claim bigint, claimed_by text)
-RETURNS boolean LANGUAGE plpgsql
-SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
-AS $$
-BEGIN
-    DELETE FROM {schema}.jobs j WHERE j.id = job AND j.queue = queue_name AND j.token = claim AND j.worker = claimed_by
-        AND j.claim_expires_at >= {schema}.clock(given_now) AND j.in_journal IS NOT TRUE AND j.serial_key IS NULL
-        AND j.tenant IS NULL AND j.notes_end IS NOT TRUE
-        AND {schema}.may_have_idempotency_key(j.options) IS NOT TRUE;
-    IF NOT FOUND THEN
-        PERFORM {schema}.ack(given_now, ARRAY[queue_name], ARRAY[job], ARRAY[claim], ARRAY[claimed_by]);
-    END IF;
-    RETURN FOUND;
-END $$;
-
 -- Sets the deadline of a claim. Returns whether it is earlier than before, and null if the claim had expired.
 CREATE OR REPLACE FUNCTION {schema}.heartbeat(
     given_now bigint, queue_name text, job bigint, claim bigint, claimed_by text, extend bigint
@@ -408,9 +401,8 @@ DECLARE
     deadline bigint := {schema}.after(now_s, extend);
     former bigint;
 BEGIN
-    SELECT j.claim_expires_at INTO former FROM {schema}.jobs j
-        WHERE j.id = job AND j.queue = queue_name AND j.token = claim AND j.worker = claimed_by
-            AND j.claim_expires_at >= now_s
+    SELECT {schema}.deadline(j) INTO former FROM {schema}.jobs j
+        WHERE j.id = job AND {schema}.is_held(j, queue_name, claim, claimed_by, now_s)
         FOR UPDATE;
     -- During the wait for the row, a claim may have given the job's place to another.
     IF NOT FOUND OR former < {schema}.clock(given_now) THEN
@@ -435,8 +427,7 @@ DECLARE
     of_tenant text;
 BEGIN
     SELECT j.attempts >= j.max_attempts, verb = 'snooze' OR j.sleeps_on IS NOT NULL, j.tenant INTO was_last, has_begun, of_tenant FROM {schema}.jobs j
-        WHERE j.id = job AND j.queue = queue_name AND j.token = claim AND j.worker = claimed_by
-            AND j.claim_expires_at >= now_s
+        WHERE j.id = job AND {schema}.is_held(j, queue_name, claim, claimed_by, now_s)
         FOR UPDATE;
     IF NOT FOUND THEN
         RETURN NULL;
@@ -502,6 +493,7 @@ BEGIN
         -- job with an expired claim is due since the deadline.
         SELECT greatest(j.run_at, now_s, {schema}.after(j.claim_expires_at, 1)) INTO found_at FROM {schema}.jobs j
             WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim') AND j.priority = level
+                AND NOT {schema}.is_in_batch(j)
                 AND (j.expires_at IS NULL OR j.serial_key IS NOT NULL OR j.tenant IS NOT NULL
                     OR j.expires_at > greatest(j.run_at, now_s, {schema}.after(j.claim_expires_at, 1)))
             ORDER BY j.run_at, j.turn, j.id LIMIT 1;
@@ -513,6 +505,9 @@ BEGIN
     END LOOP;
     IF soonest IS NULL OR soonest > now_s THEN
         -- A deadline at the largest time never passes.
+        SELECT least(soonest, min(greatest({schema}.deadline(j) + 1, now_s))) INTO soonest
+            FROM {schema}.batch_claims b, {schema}.batch_jobs(b) j
+            WHERE b.queue = queue_name AND {schema}.deadline(j) < 9223372036854775807;
         SELECT j.claim_expires_at + 1 INTO found_at FROM {schema}.jobs j
             WHERE j.queue = queue_name AND j.state = 'processing' AND j.claim_expires_at < 9223372036854775807
                 AND (j.expires_at IS NULL OR j.serial_key IS NOT NULL OR j.tenant IS NOT NULL
@@ -570,16 +565,19 @@ BEGIN
     FOREACH queue_name IN ARRAY queue_names LOOP
         -- One statement is enough for a busy queue without settings.
         RETURN QUERY SELECT now_s, 0::bigint, f.priority FROM (SELECT j.priority, j.run_at, j.token FROM {schema}.jobs j
-                WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim') ORDER BY j.priority DESC, j.run_at LIMIT 1) f
+                WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim') AND NOT {schema}.is_in_batch(j)
+                ORDER BY j.priority DESC, j.run_at LIMIT 1) f
             WHERE f.run_at <= now_s AND f.token IS NULL AND NOT EXISTS (SELECT FROM {schema}.overdue(now_s, queue_name));
         CONTINUE WHEN FOUND;
+        PERFORM {schema}.split_batch_claim(b) FROM {schema}.batch_claims b WHERE b.queue = queue_name AND {schema}.is_stale(b, now_s);
         SELECT n.ready_at, n.wait_ms INTO ready_at, wait_ms FROM {schema}.next_work(given_now, queue_name) n;
         top_priority := NULL;
         below := 9223372036854775807;
-        IF wait_ms = 0 AND NOT EXISTS (SELECT FROM {schema}.overdue(ready_at, queue_name) o WHERE o = 1) THEN
+        IF wait_ms = 0 AND NOT EXISTS (SELECT FROM {schema}.overdue(ready_at, queue_name) o WHERE o <= 1) THEN
             LOOP
                 SELECT j.priority, j.run_at INTO first_job FROM {schema}.jobs j
                     WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim') AND j.priority <= below
+                        AND NOT {schema}.is_in_batch(j)
                     ORDER BY j.priority DESC, j.run_at LIMIT 1;
                 EXIT WHEN NOT FOUND OR first_job.run_at <= ready_at OR first_job.priority = -9223372036854775807 - 1;
                 below := first_job.priority - 1;

@@ -14,7 +14,8 @@ use crate::{
     admin::rewind,
     engine::share,
     queues::{
-        self, Ack, Enqueue,
+        self, Enqueue,
+        acks::Ack,
         exchange::{self, ExchangeCall},
         job,
         results::ReportResult,
@@ -27,6 +28,7 @@ use crate::{
 
 impl QueueEngine for PostgresEngine {
     fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
+        self.batch_policy.note_acks(&queue, claims.len());
         share(&self.acks, Ack { queue, claims })
     }
 
@@ -122,8 +124,19 @@ impl QueueEngine for PostgresEngine {
     }
 
     fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>> {
-        let snapshots = Arc::clone(&self.snapshots);
-        share(&self.exchanges, ExchangeCall { exchange, snapshots })
+        for acks in exchange.acks.chunk_by(|(a, _), (b, _)| a == b) {
+            self.batch_policy.note_acks(&acks[0].0, acks.len());
+        }
+        let min_batch_sizes = exchange
+            .claims
+            .iter()
+            .map(|request| self.batch_policy.note_claim(request));
+        let call = ExchangeCall {
+            min_batch_sizes: min_batch_sizes.collect(),
+            snapshots: Arc::clone(&self.snapshots),
+            exchange,
+        };
+        share(&self.exchanges, call)
     }
 
     fn find_claims(

@@ -25,7 +25,7 @@ use esker_db_postgres::{Call, Database, Error as DatabaseError};
 use tokio_postgres::{Row, types::Type};
 
 use super::{
-    Claims,
+    acks::{GroupedAcks, index_of},
     bookmarks::{Bookmarks, SnapshotWatch},
     job, next_time,
 };
@@ -34,29 +34,34 @@ use crate::{Error, single_row, streams::MAX_BYTES, text::escape};
 /// Acknowledges before it claims, so that the finished jobs no longer count against concurrency limits.
 ///
 /// Requests and acknowledgements are numbered from 1. The column [`REQUEST`] says what a row means:
-/// - -1: a valid acknowledgement, whose position is in [`RANK`].
+/// - [`ACK_ROW`]: a valid acknowledgement, whose position is in [`RANK`].
 /// - 0: a job that has expired or used all attempts, for the claim request whose number is in [`RANK`].
-/// - 1 or more: a job for the claim request with that number. `RANK` gives the order of those jobs.
+/// - 1 or more: a job for the claim request with that number. `RANK`, `RUN_AT` and `ID` give the order of those jobs.
 /// - [`BOOKMARK_ROW`]: a new bookmark, in `STATE`, for the queue of the request whose number is in `RANK`.
 ///
 /// The subquery around `cardinality` hides an empty list of acknowledgements from the planner. Otherwise a plan without
 /// that branch looks cheaper than the generic one, and the server plans each claim of an idle worker again.
 const EXCHANGE: &str = "SELECT -1, a, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, \
-    NULL, NULL, NULL FROM {schema}.ack($1, $2, $3, $4, $5) a WHERE (SELECT cardinality($3) > 0) \
-    UNION ALL SELECT * FROM {schema}.claim_many($1, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15)";
+    NULL, NULL, NULL FROM {schema}.ack($1, $2, $3, $4, $5, $6) a WHERE (SELECT cardinality($3) > 0) \
+    UNION ALL SELECT * FROM {schema}.claim_many($1, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17)";
 
 // The positions of columns in the rows of `EXCHANGE`. The job's own columns follow `RANK`.
 const REQUEST: usize = 0;
 const RANK: usize = 1;
+const ID: usize = 2;
 const STATE: usize = 3;
+const RUN_AT: usize = 6;
 const VISIBILITY_TIMEOUT: usize = 9;
 
-/// The request of a row that has a queue's new bookmark.
+// The values of `REQUEST` in rows that are not about a job.
+const ACK_ROW: i32 = -1;
 const BOOKMARK_ROW: i32 = -2;
 
 /// One caller's exchange.
 pub(crate) struct ExchangeCall {
     pub(crate) exchange: Exchange,
+    /// For each request, the size from which it makes a batch claim.
+    pub(crate) min_batch_sizes: Vec<Option<i32>>,
     /// All calls of a store share this watch, so a batch uses that of its first call.
     pub(crate) snapshots: Arc<SnapshotWatch>,
 }
@@ -85,6 +90,7 @@ impl Call for ExchangeCall {
         // A lone request for one job first tries a cheaper statement.
         if let [call] = calls
             && bookmarks.is_none()
+            && call.min_batch_sizes == [None]
             && let Some(claimed) = call.claim_single(database).await?
         {
             database.note_dead_rows("jobs", 1);
@@ -97,26 +103,29 @@ impl Call for ExchangeCall {
             .iter()
             .flat_map(|call| &call.exchange.acks)
             .map(|(queue, claim)| (queue, claim));
-        let acks = Claims::new(database.now(), acks);
+        let acks = GroupedAcks::new(database.now(), acks);
         let mut rows = requests.send(database, &acks, bookmarks.as_deref()).await?;
-        rows.sort_by_cached_key(|row| row.get::<_, i64>(RANK));
+        // Each changed job leaves an obsolete row version. After many of them, the table is vacuumed.
+        database.note_dead_rows("jobs", rows.len() as u64);
 
-        let mut acked = vec![false; calls.iter().map(|call| call.exchange.acks.len()).sum()];
+        let ack_rows = rows.extract_if(.., |row| row.get::<_, i32>(REQUEST) == ACK_ROW);
+        let mut acked = acks.acked(ack_rows.map(|row| row.get(RANK))).into_iter();
+        for (call, reply) in calls.iter().zip(&mut replies) {
+            reply.acked.extend(acked.by_ref().take(call.exchange.acks.len()));
+        }
+
+        rows.sort_by_cached_key(|row| [RANK, RUN_AT, ID].map(|column| row.get::<_, Option<i64>>(column)));
         for row in &rows {
-            let rank: i64 = row.get(RANK);
-            match usize::try_from(row.get::<_, i32>(REQUEST)) {
-                // The value is -1, an acknowledgement: `send` has removed the rows of bookmarks.
-                Err(_) => acked[usize::try_from(rank - 1).expect("positions are counted from 1")] = true,
-                Ok(0) => {
-                    let request = usize::try_from(rank - 1).expect("positions are counted from 1");
-                    let (call, claim) = requests.origins[request];
+            match row.get::<_, i32>(REQUEST) {
+                0 => {
+                    let (call, claim) = requests.origins[index_of(row.get(RANK))];
                     let queue = &calls[call].exchange.claims[claim].queue;
                     replies[call].claims[claim]
                         .dead
                         .push(job::read(row, RANK + 1, queue));
                 }
-                Ok(request) => {
-                    let (call, claim) = requests.origins[request - 1];
+                request => {
+                    let (call, claim) = requests.origins[index_of(request.into())];
                     let exchange = &calls[call].exchange;
                     read_row(
                         row,
@@ -126,14 +135,6 @@ impl Call for ExchangeCall {
                     );
                 }
             }
-        }
-        // Each changed job leaves an obsolete row version. After many of them, the table is vacuumed.
-        database.note_dead_rows("jobs", rows.len() as u64);
-
-        // `acked` has the results of all calls in order. Give each call its own.
-        let mut acked = acked.into_iter();
-        for (call, reply) in calls.iter().zip(&mut replies) {
-            reply.acked.extend(acked.by_ref().take(call.exchange.acks.len()));
         }
         Ok(replies)
     }
@@ -203,6 +204,7 @@ struct Requests<'a> {
     min_priorities: Vec<i64>,
     /// The highest risk that each request accepts. An ordinary job has the risk 0, a last attempt 1, and a suspect 2.
     max_risks: Vec<i32>,
+    min_batch_sizes: Vec<Option<i32>>,
 }
 
 impl<'a> Requests<'a> {
@@ -223,6 +225,7 @@ impl<'a> Requests<'a> {
             all.tokens.push(exchange.token);
             all.counts.push(i64::try_from(request.count).unwrap_or(i64::MAX));
             all.isolates.push(request.admission == Admission::UpToSuspect);
+            all.min_batch_sizes.push(calls[call].min_batch_sizes[claim]);
             all.min_priorities.push(request.min_priority);
             all.max_risks.push(match request.admission {
                 Admission::NoLastAttempts => 0,
@@ -237,13 +240,13 @@ impl<'a> Requests<'a> {
     async fn send(
         &self,
         database: &Database,
-        acks: &Claims<'_>,
+        acks: &GroupedAcks<'_>,
         bookmarks: Option<&Bookmarks>,
     ) -> Result<Vec<Row>, DatabaseError> {
         let max_expired = i64::try_from(MAX_EXPIRED_PER_CLAIM).expect("the limit is small");
         let known = bookmarks.map(|bookmarks| bookmarks.get(&self.queues));
 
-        let mut parameters = acks.parameters().to_vec();
+        let mut parameters = acks.parameters();
         parameters.extend([
             (&self.queues as _, Type::TEXT_ARRAY),
             (&self.workers as _, Type::TEXT_ARRAY),
@@ -255,14 +258,13 @@ impl<'a> Requests<'a> {
             (&self.min_priorities as _, Type::INT8_ARRAY),
             (&self.max_risks as _, Type::INT4_ARRAY),
             (&known as _, Type::TEXT_ARRAY),
+            (&self.min_batch_sizes as _, Type::INT4_ARRAY),
         ]);
         let mut rows = database.write(EXCHANGE, &parameters).await?;
 
         if let Some(bookmarks) = bookmarks {
             for row in rows.extract_if(.., |row| row.get::<_, i32>(REQUEST) == BOOKMARK_ROW) {
-                let rank: i64 = row.get(RANK);
-                let request = usize::try_from(rank - 1).expect("positions are counted from 1");
-                bookmarks.set(self.queues[request], row.get(STATE));
+                bookmarks.set(self.queues[index_of(row.get(RANK))], row.get(STATE));
             }
         }
         Ok(rows)
@@ -319,11 +321,13 @@ pub(crate) async fn poll(
     Ok(rows.iter().map(read).collect())
 }
 
-/// The two states of a claimed job are searched apart, because each has an index of its own.
+/// The three kinds of claims are searched apart, because each has an index of its own.
 const CLAIMS_OF_CALL: &str = "SELECT id, crash FROM {schema}.jobs WHERE queue = $2 AND state = 'processing' \
         AND claim_expires_at >= (SELECT {schema}.clock($1)) AND token = $3 AND worker = $4 \
     UNION ALL SELECT id, crash FROM {schema}.jobs WHERE queue = $2 AND state = 'final_attempt' \
-        AND claim_expires_at >= (SELECT {schema}.clock($1)) AND token = $3 AND worker = $4";
+        AND claim_expires_at >= (SELECT {schema}.clock($1)) AND token = $3 AND worker = $4 \
+    UNION ALL SELECT j.id, j.crash FROM {schema}.batch_claims b, {schema}.batch_jobs(b) j \
+        WHERE b.queue = $2 AND b.token = $3 AND {schema}.is_held(j, $2, $3, $4, {schema}.clock($1))";
 
 /// Returns the jobs that one call has claimed and still holds, each with its stored crash (CQ-03).
 pub(crate) async fn find_claims(

@@ -26,9 +26,9 @@ use crate::{
 /// The columns that [`read`] needs, of a live job `j`. The `NULL` stands in for `died_at`.
 macro_rules! live_columns {
     () => {
-        "j.id, j.state, j.payload, j.priority, j.run_at, j.attempts, \
+        "j.id, {schema}.state_of(j), j.payload, j.priority, j.run_at, j.attempts, \
          j.max_attempts, j.visibility_timeout_s, j.backoff_base_s, j.dead_letter_retention_s, j.worker, j.claimed_at, \
-         j.claim_expires_at, j.created_at, j.expires_at, j.boundary, j.last_error, NULL::bigint, j.trace_context, \
+         {schema}.deadline(j), j.created_at, j.expires_at, j.boundary, j.last_error, NULL::bigint, j.trace_context, \
          j.tenant, j.serial_key, coalesce(j.unique_key, j.former_key)"
     };
 }

@@ -90,8 +90,7 @@ DECLARE
     found_job {schema}.jobs;
 BEGIN
     SELECT * INTO found_job FROM {schema}.jobs j
-        WHERE j.id = job AND j.queue = queue_name AND j.token = claim AND j.worker = claimed_by
-            AND j.claim_expires_at >= {schema}.clock(given_now);
+        WHERE j.id = job AND {schema}.is_held(j, queue_name, claim, claimed_by, {schema}.clock(given_now));
     IF FOUND AND found_job.in_journal THEN
         PERFORM {schema}.add_change(queue_name, job, json_build_object('job', job, 'state', 'processing',
             'attempts', found_job.attempts, 'worker', {schema}.unescaped_json(claimed_by),

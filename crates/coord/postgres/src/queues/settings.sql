@@ -37,7 +37,8 @@ END $$;
 -- may be about to commit.
 CREATE OR REPLACE FUNCTION {schema}.held_claims(queue_name text) RETURNS SETOF bigint LANGUAGE sql STABLE
 AS $$ SELECT j.claim_expires_at FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state = 'processing'
-    UNION ALL SELECT j.claim_expires_at FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state = 'final_attempt' $$;
+    UNION ALL SELECT j.claim_expires_at FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state = 'final_attempt'
+    UNION ALL SELECT {schema}.deadline(j) FROM {schema}.batch_claims b, {schema}.batch_jobs(b) j WHERE b.queue = queue_name $$;
 
 -- The first place of the rate that is free in this second.
 CREATE OR REPLACE FUNCTION {schema}.first_place(now_s bigint, gate {schema}.queue_settings) RETURNS bigint LANGUAGE sql IMMUTABLE
@@ -131,6 +132,7 @@ BEGIN
     DELETE FROM {schema}.queue_settings s WHERE s.queue = gate.queue;
     INSERT INTO {schema}.queue_settings SELECT gate.*;
     -- Jobs that run already take places too, and are kept when they are done.
+    PERFORM {schema}.split_batch_claim(b) FROM {schema}.batch_claims b WHERE b.queue = gate.queue;
     UPDATE {schema}.jobs j SET notes_end = true WHERE (gate.concurrency IS NOT NULL OR {schema}.keeps_done(gate.options)) AND j.id = ANY (
         ARRAY(SELECT c.id FROM {schema}.jobs c WHERE c.queue = gate.queue AND c.state = 'processing' AND c.notes_end IS NOT TRUE
             FOR UPDATE SKIP LOCKED)

@@ -41,6 +41,20 @@ AS $$ SELECT options::json ->> 'keep_done_s' IS NOT NULL $$;
 CREATE OR REPLACE FUNCTION {schema}.first_state(serial_key text, options text) RETURNS text LANGUAGE sql STABLE
 AS $$ SELECT CASE WHEN serial_key IS NOT NULL THEN 'waiting' WHEN {schema}.tenant(options) IS NULL THEN 'pending' ELSE 'tenant_waiting' END $$;
 
+CREATE OR REPLACE FUNCTION {schema}.is_in_batch(job {schema}.jobs) RETURNS boolean LANGUAGE sql IMMUTABLE
+AS $$ SELECT job.token IS NOT NULL AND job.claim_expires_at IS NULL $$;
+
+-- The state of a job and the deadline of its claim, which a batch claim does not store (see `queues/batch_claims.sql`).
+CREATE OR REPLACE FUNCTION {schema}.state_of(job {schema}.jobs) RETURNS text LANGUAGE sql IMMUTABLE
+AS $$ SELECT CASE WHEN {schema}.is_in_batch(job) THEN 'processing' ELSE job.state END $$;
+CREATE OR REPLACE FUNCTION {schema}.deadline(job {schema}.jobs) RETURNS bigint LANGUAGE sql IMMUTABLE
+AS $$ SELECT coalesce(job.claim_expires_at, job.claimed_at + job.visibility_timeout_s) $$;
+
+-- True if a job has this claim, and that is valid (CQ-03).
+CREATE OR REPLACE FUNCTION {schema}.is_held(job {schema}.jobs, queue_name text, claim bigint, claimed_by text, now_s bigint)
+RETURNS boolean LANGUAGE sql IMMUTABLE
+AS $$ SELECT job.queue = queue_name AND job.token = claim AND job.worker = claimed_by AND {schema}.deadline(job) >= now_s $$;
+
 -- The condition of the index `jobs_without_turn`. The planner puts the text of this function into the statement.
 CREATE OR REPLACE FUNCTION {schema}.lacks_turn(job {schema}.jobs) RETURNS boolean LANGUAGE sql IMMUTABLE
 AS $$ SELECT job.state IN ('pending', 'waiting', 'tenant_waiting') AND (job.serial_key IS NOT NULL OR job.tenant IS NOT NULL) AND job.turn <= 0 $$;
@@ -264,7 +278,7 @@ DECLARE
     deadline bigint;
 BEGIN
     DELETE FROM {schema}.jobs j WHERE j.id = job AND j.queue = queue_name
-        RETURNING {schema}.ended(j, 'cancelled'), j.worker IS NOT NULL, j.token, j.claimed_at, j.claim_expires_at
+        RETURNING {schema}.ended(j, 'cancelled'), j.worker IS NOT NULL, j.token, j.claimed_at, {schema}.deadline(j)
         INTO job, was_claimed, claim, claimed_s, deadline;
     IF FOUND THEN
         PERFORM {schema}.note_cancelled(job);
@@ -444,17 +458,20 @@ AS $$
 #variable_conflict use_column
 BEGIN
     now_s := {schema}.clock(given_now);
-    RETURN QUERY SELECT q.name, coalesce(p.ready, 0) + coalesce(w.ready, 0),
+    RETURN QUERY WITH batches AS MATERIALIZED (
+            SELECT b.queue, ARRAY(SELECT j.id FROM {schema}.batch_jobs(b) j) AS ids FROM {schema}.batch_claims b)
+        SELECT q.name, coalesce(p.ready, 0) + coalesce(w.ready, 0),
             coalesce(p.scheduled, 0) + coalesce(w.scheduled, 0),
-            coalesce(c.claimed, 0) + coalesce(f.claimed, 0) + coalesce(e.claimed, 0), coalesce(d.dead, 0),
-            least(p.oldest, w.oldest), now_s
+            coalesce(c.claimed, 0) + coalesce(f.claimed, 0) + coalesce(e.claimed, 0) + coalesce(b.claimed, 0),
+            coalesce(d.dead, 0), least(p.oldest, w.oldest), now_s
         FROM (SELECT DISTINCT name FROM {schema}.queues) q
         LEFT JOIN (SELECT j.queue, count(*) FILTER (WHERE j.run_at <= now_s) AS ready,
                 count(*) FILTER (WHERE j.run_at > now_s) AS scheduled,
                 min(j.run_at) FILTER (WHERE j.run_at <= now_s) AS oldest
             FROM {schema}.jobs j
-            WHERE j.state IN ('pending', 'expired_claim') AND NOT EXISTS (SELECT FROM {schema}.jobs x
-                WHERE x.state = 'expired_claim' AND x.id = j.id)
+            WHERE j.state IN ('pending', 'expired_claim') AND NOT EXISTS (SELECT FROM (
+                SELECT e.id FROM {schema}.jobs e WHERE e.state = 'expired_claim'
+                UNION ALL SELECT unnest(ARRAY(SELECT unnest(b.ids) FROM batches b))) x WHERE x.id = j.id)
             GROUP BY j.queue) p ON p.queue = q.name
         LEFT JOIN (SELECT j.queue, count(*) FILTER (WHERE j.run_at <= now_s) AS ready,
                 count(*) FILTER (WHERE j.run_at > now_s) AS scheduled,
@@ -468,5 +485,6 @@ BEGIN
             GROUP BY j.queue) f ON f.queue = q.name
         LEFT JOIN (SELECT j.queue, count(*) AS claimed FROM {schema}.jobs j WHERE j.state = 'expired_claim'
             GROUP BY j.queue) e ON e.queue = q.name
+        LEFT JOIN (SELECT x.queue, sum(cardinality(x.ids)) AS claimed FROM batches x GROUP BY x.queue) b ON b.queue = q.name
         LEFT JOIN (SELECT x.queue, count(*) AS dead FROM {schema}.dead_jobs x GROUP BY x.queue) d ON d.queue = q.name;
 END $$;

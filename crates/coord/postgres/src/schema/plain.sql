@@ -392,6 +392,8 @@ AS $$
 BEGIN
     IF {schema}.is_blank(consumer) THEN
         RAISE EXCEPTION 'the name of a consumer must not be blank' USING ERRCODE = 'invalid_parameter_value';
+    ELSIF octet_length(consumer) > 65536 THEN
+        RAISE EXCEPTION 'the name of a consumer must not be longer than 65536 bytes' USING ERRCODE = 'invalid_parameter_value';
     END IF;
 END $$;
 
@@ -442,7 +444,7 @@ CREATE OR REPLACE FUNCTION {schema}.job_status(id bigint)
 RETURNS TABLE (queue text, state text, payload bytea, attempts bigint, created_at bigint, ended_at bigint, last_error text, result text)
 LANGUAGE sql STABLE
 AS $$
-    SELECT j.queue, CASE WHEN j.state IN ('processing', 'final_attempt', 'expired_claim') THEN 'running' ELSE 'pending' END, j.payload,
+    SELECT j.queue, CASE WHEN j.token IS NOT NULL THEN 'running' ELSE 'pending' END, j.payload,
         j.attempts, j.created_at, NULL::bigint, j.last_error, NULL::text FROM {schema}.jobs j WHERE j.id = job_status.id
     UNION ALL SELECT d.queue, 'dead', d.payload, d.attempts, d.created_at, d.died_at, d.last_error, NULL
         FROM {schema}.dead_jobs d WHERE d.id = job_status.id

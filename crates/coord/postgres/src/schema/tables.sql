@@ -152,10 +152,11 @@ CREATE FUNCTION {schema}.key_space(queue_name text) RETURNS text LANGUAGE sql IM
 AS $$ SELECT CASE WHEN starts_with(queue_name, '__alkstore_') OR starts_with(queue_name, 'hook.') THEN queue_name ELSE '' END $$;
 
 -- Jobs that are not dead. The columns of the claim (`token`, `claimed_at`, `claim_expires_at`, `worker`) are null while a job
--- is pending.
+-- has none. The fill factor leaves room to claim all jobs of a page with heap-only updates.
 --
 --   state          its claim            can be claimed
 --   pending        none                 from `run_at` on
+--   pending        held, in a batch     after the claim's deadline; the job counts as processing
 --   processing     held                 after the claim's deadline
 --   final_attempt  held                 never again: after the deadline the job is dead
 --   expired_claim  expired, and found   now; the job counts as processing until then
@@ -209,7 +210,7 @@ CREATE TABLE {schema}.jobs (
     -- The transaction that has put the row at its place in the indexes of claims (see `queues/bookmarks.sql`).
     written_by xid8 DEFAULT pg_current_xact_id()
 ) WITH (
-    fillfactor = 70, autovacuum_vacuum_scale_factor = 0.01, autovacuum_vacuum_threshold = 1000,
+    fillfactor = 40, autovacuum_vacuum_scale_factor = 0.01, autovacuum_vacuum_threshold = 1000,
     autovacuum_vacuum_cost_delay = 0, vacuum_index_cleanup = on, toast.autovacuum_vacuum_scale_factor = 0.01,
     toast.autovacuum_vacuum_threshold = 1000, toast.autovacuum_vacuum_cost_delay = 0,
     vacuum_truncate = off, toast.vacuum_truncate = off
@@ -236,6 +237,21 @@ CREATE INDEX jobs_of_tenant ON {schema}.jobs (tenant, {schema}.key_space(queue),
 CREATE INDEX jobs_without_turn ON {schema}.jobs (queue, state, run_at, id)
     WHERE state IN ('pending', 'waiting', 'tenant_waiting') AND (serial_key IS NOT NULL OR tenant IS NOT NULL) AND turn <= 0;
 CREATE INDEX jobs_behind_tenant ON {schema}.jobs (queue, tenant, tenant_limit, run_at, id) WHERE state = 'tenant_waiting' AND id <> 0;
+
+-- The claims whose jobs are not in `jobs_processing` (see `queues/batch_claims.sql`).
+CREATE TABLE {schema}.batch_claims (
+    queue text COLLATE "C" NOT NULL,
+    token bigint NOT NULL,
+    claimed_at bigint NOT NULL,
+    -- At least the number of the jobs that are still in the batch.
+    running bigint NOT NULL,
+    jobs bigint[] NOT NULL,
+    PRIMARY KEY (queue, token)
+) WITH (
+    autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000,
+    vacuum_truncate = off, toast.vacuum_truncate = off
+);
+ALTER TABLE {schema}.batch_claims ALTER jobs SET STORAGE EXTERNAL;
 
 -- The row locks for unique keys (see `queues/key_locks.sql`). No row is ever committed.
 CREATE UNLOGGED TABLE {schema}.locked_keys (

@@ -21,7 +21,8 @@ use tokio_postgres::{Client, types::Type};
 use crate::{
     Error,
     queues::{
-        self, Claims,
+        self,
+        acks::Claims,
         job::{self, NewJobs, one},
     },
     schedules,

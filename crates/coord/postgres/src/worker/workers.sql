@@ -35,7 +35,7 @@ DECLARE
     found_job {schema}.jobs;
 BEGIN
     SELECT * INTO found_job FROM {schema}.jobs j WHERE j.id = job AND j.token = claim FOR UPDATE;
-    IF (found_job.claim_expires_at >= {schema}.clock(given_now)) IS NOT TRUE THEN
+    IF ({schema}.deadline(found_job) >= {schema}.clock(given_now)) IS NOT TRUE THEN
         RAISE EXCEPTION 'the job % has no valid claim with this token; roll the transaction back', job
             USING ERRCODE = 'object_not_in_prerequisite_state';
     END IF;

@@ -22,7 +22,7 @@ use tokio_postgres::types::Type;
 
 use super::{steps, steps::StepStatement};
 use crate::{
-    queues::{Claims, job::one},
+    queues::{acks::Claims, job::one},
     streams::BYTES_PER_ITEM,
 };
 

@@ -162,7 +162,7 @@ DECLARE
 BEGIN
     IF claim IS NOT NULL THEN
         SELECT j.notes_end, j.attempts, j.options INTO held FROM {schema}.jobs j
-            WHERE j.id = job AND j.queue = queue_name AND j.token = claim AND j.worker = claimed_by AND j.claim_expires_at >= now_s FOR UPDATE;
+            WHERE j.id = job AND {schema}.is_held(j, queue_name, claim, claimed_by, now_s) FOR UPDATE;
         IF NOT FOUND THEN
             RETURN 'refused';
         ELSIF held.notes_end IS NOT TRUE THEN
@@ -179,7 +179,7 @@ BEGIN
             ON CONFLICT DO NOTHING;
         IF FOUND THEN
             IF held.attempts > 1 AND (held.options::json ->> 'attempts_per_step')::boolean THEN
-                UPDATE {schema}.jobs j SET attempts = 1, state = 'processing' WHERE j.id = job;
+                UPDATE {schema}.jobs j SET attempts = 1, state = 'processing', claim_expires_at = {schema}.deadline(j) WHERE j.id = job;
             END IF;
             RETURN 'stored';
         END IF;
@@ -233,8 +233,8 @@ DECLARE
 BEGIN
     WITH held AS (SELECT DISTINCT ON (c.id) c.*, j.notes_end
         FROM unnest(queues, ids, tokens, workers, names, results, numbers) WITH ORDINALITY AS c (queue, id, token, worker, name, result, number, rank),
-        LATERAL (SELECT j.notes_end FROM {schema}.jobs j WHERE j.id = c.id AND j.queue = c.queue AND j.token = c.token AND j.worker = c.worker
-            AND j.claim_expires_at >= now_s AND (j.attempts = 1 OR j.options IS NULL) FOR UPDATE SKIP LOCKED) j ORDER BY c.id, c.rank),
+        LATERAL (SELECT j.notes_end FROM {schema}.jobs j WHERE j.id = c.id AND {schema}.is_held(j, c.queue, c.token, c.worker, now_s)
+            AND (j.attempts = 1 OR j.options IS NULL) FOR UPDATE SKIP LOCKED) j ORDER BY c.id, c.rank),
     stored AS (INSERT INTO {schema}.job_steps (job_id, name, created_at, has_children, value, answered_at, begin_order, answer_order)
         SELECT h.id, h.name, now_s, false, h.result, now_s,
             coalesce(h.number, (SELECT coalesce(max(coalesce(o.answer_order, o.begin_order)), 0) + 1 FROM {schema}.job_steps o WHERE o.job_id = h.id)),

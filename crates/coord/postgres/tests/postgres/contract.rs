@@ -2,20 +2,32 @@
 
 use std::sync::Arc;
 
-use esker_coord_postgres::Options;
+use esker_coord_postgres::{Options, PostgresEngine};
 use esker_coord_runtime::{Clock, Store};
 
 use crate::{support::Database, wakes::NEVER};
 
-struct Postgres {
+/// With `BATCHES`, every claim of plain jobs is a batch claim (CQ-29).
+pub(crate) struct Postgres<const BATCHES: bool> {
     database: Arc<Database>,
     clock: Clock,
     store: Store,
 }
 
-impl Postgres {
+impl<const BATCHES: bool> Postgres<BATCHES> {
+    async fn open_store(database: &Database, clock: &Clock) -> Store {
+        let engine = PostgresEngine::open(&database.url(), options(clock))
+            .await
+            .unwrap();
+        // `.ci/full` runs the whole suite like this.
+        if BATCHES || std::env::var_os("ESKER_TEST_BATCH_CLAIMS").is_some() {
+            return Store::new(engine.batching_all_claims());
+        }
+        Store::new(engine)
+    }
+
     async fn on(database: Arc<Database>, clock: Clock) -> Self {
-        let store = database.open_with(options(&clock)).await;
+        let store = Self::open_store(&database, &clock).await;
         Self {
             database,
             clock,
@@ -35,7 +47,7 @@ pub(crate) fn options(clock: &Clock) -> Options {
     }
 }
 
-impl esker_coord_suite::Engine for Postgres {
+impl<const BATCHES: bool> esker_coord_suite::Engine for Postgres<BATCHES> {
     const WRITERS_WAIT: bool = false;
     const PAYLOAD_LIMIT: Option<usize> = Some(7999);
 
@@ -53,7 +65,7 @@ impl esker_coord_suite::Engine for Postgres {
     }
 
     async fn open_again(&self) -> Store {
-        self.database.open_with(options(&self.clock)).await
+        Self::open_store(&self.database, &self.clock).await
     }
 
     async fn reopen(self) -> Self {
@@ -66,4 +78,4 @@ impl esker_coord_suite::Engine for Postgres {
     }
 }
 
-esker_coord_suite::suite!(Postgres, postgres);
+esker_coord_suite::suite!(Postgres<false>, postgres);

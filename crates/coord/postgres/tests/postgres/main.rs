@@ -5,6 +5,7 @@
     reason = "tests are described by their names, and fail by panicking"
 )]
 
+mod batch_claims;
 mod clock;
 mod components;
 mod contract;

@@ -146,6 +146,7 @@ async fn cq_08_tables_with_frequent_changes_are_vacuumed_often() {
     let soon =
         "autovacuum_vacuum_cost_delay=0 autovacuum_vacuum_scale_factor=0.01 autovacuum_vacuum_threshold=1000";
     let expected = [
+        "batch_claims autovacuum_vacuum_scale_factor=0 autovacuum_vacuum_threshold=1000".to_owned(),
         "cancelled_claims".to_owned(),
         "changed_keys autovacuum_vacuum_scale_factor=0 autovacuum_vacuum_threshold=1000".to_owned(),
         "consumer_failures".to_owned(),
@@ -159,7 +160,7 @@ async fn cq_08_tables_with_frequent_changes_are_vacuumed_often() {
         "job_id_marks".to_owned(),
         "job_reports fillfactor=70".to_owned(),
         "job_steps autovacuum_vacuum_scale_factor=0.01 autovacuum_vacuum_threshold=1000".to_owned(),
-        format!("jobs {soon} fillfactor=70 vacuum_index_cleanup=on toast {soon}"),
+        format!("jobs {soon} fillfactor=40 vacuum_index_cleanup=on toast {soon}"),
         "late_events autovacuum_vacuum_scale_factor=0 autovacuum_vacuum_threshold=1000".to_owned(),
         "lock_waiters autovacuum_vacuum_scale_factor=0 autovacuum_vacuum_threshold=1000".to_owned(),
         "locked_keys autovacuum_vacuum_scale_factor=0 autovacuum_vacuum_threshold=1000".to_owned(),

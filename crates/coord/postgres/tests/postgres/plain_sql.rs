@@ -94,6 +94,7 @@ async fn cj_04_what_the_functions_refuse_changes_nothing() {
         "publish_event_at_commit('s', NULL::text)",
         "publish_event('s', 'x', '')",
         "save_offset('s', ' ', 0)",
+        "save_offset('s', repeat('c', 65537), 0)",
         "save_offset('s', 'c', 1)",
     ];
     for call in by_name.chain(others.map(str::to_owned)) {

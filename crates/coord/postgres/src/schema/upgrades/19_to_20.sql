@@ -43,6 +43,22 @@ CREATE TABLE IF NOT EXISTS {schema}.removed_jobs (
     PRIMARY KEY (cause, job_id)
 ) WITH (vacuum_truncate = off, toast.vacuum_truncate = off);
 INSERT INTO {schema}.removed_jobs SELECT 'unknown', last_value FROM {schema}.job_id WHERE is_called ON CONFLICT DO NOTHING;
+
+ALTER TABLE {schema}.jobs SET (fillfactor = 40);
+DROP FUNCTION IF EXISTS {schema}.claim_many, {schema}.ack;
+CREATE TABLE IF NOT EXISTS {schema}.batch_claims (
+    queue text COLLATE "C" NOT NULL,
+    token bigint NOT NULL,
+    claimed_at bigint NOT NULL,
+    running bigint NOT NULL,
+    jobs bigint[] NOT NULL,
+    PRIMARY KEY (queue, token)
+) WITH (
+    autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000,
+    vacuum_truncate = off, toast.vacuum_truncate = off
+);
+ALTER TABLE {schema}.batch_claims ALTER jobs SET STORAGE EXTERNAL;
+
 DO $$
 DECLARE
     granted record;
@@ -51,7 +67,7 @@ BEGIN
         SELECT a.privilege_type, CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END AS role
         FROM pg_class c, aclexplode(c.relacl) a WHERE c.oid = '{schema}.jobs'::regclass
     LOOP
-        EXECUTE format('GRANT %s ON {schema}.removed_jobs TO %s', granted.privilege_type, granted.role);
+        EXECUTE format('GRANT %s ON {schema}.removed_jobs, {schema}.batch_claims TO %s', granted.privilege_type, granted.role);
     END LOOP;
 END $$;
 
