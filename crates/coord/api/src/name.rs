@@ -11,6 +11,7 @@ pub const OUTBOX_PREFIX: &str = "outbox:";
 
 /// The most bytes of a `Name`.
 const LONGEST: usize = 200;
+const LONGEST_LOCAL: usize = 1 << 16;
 
 /// The validated name of a channel, stream, queue, outbox, lock or schedule.
 ///
@@ -108,20 +109,24 @@ impl Name {
     }
 }
 
-/// The validated name of a consumer, owner or worker. It is not blank.
+/// The validated name of a consumer, owner or worker. It is not blank, and has at most 64 KiB.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LocalName(Arc<str>);
 
 impl LocalName {
     /// Validates a name.
     pub fn new(name: &str) -> Result<Self> {
-        if name.trim().is_empty() {
-            return Err(Error::InvalidName {
-                name: name.to_owned(),
-                reason: "it must not be blank",
-            });
-        }
-        Ok(Self(name.into()))
+        let reason = if name.trim().is_empty() {
+            "it must not be blank"
+        } else if name.len() > LONGEST_LOCAL {
+            "it must not be longer than 65536 bytes"
+        } else {
+            return Ok(Self(name.into()));
+        };
+        Err(Error::InvalidName {
+            name: name.chars().take(LONGEST).collect(),
+            reason,
+        })
     }
 
     /// Wraps a name that was already validated, such as one that an engine has stored.
@@ -199,9 +204,11 @@ mod tests {
     }
 
     #[test]
-    fn cx_06_local_names_are_only_not_blank() {
+    fn cx_06_local_names_are_not_blank_and_have_at_most_64_kib() {
+        let too_long = LocalName::new(&"a".repeat(65_537));
+        assert!(matches!(too_long, Err(Error::InvalidName { name, .. }) if name.len() == 200));
         assert!(matches!(LocalName::new(" \n"), Err(Error::InvalidName { .. })));
-        for name in ["__alkstore_x", "a\nb", &"a".repeat(1000)] {
+        for name in ["__alkstore_x", "a\nb", &"a".repeat(65_536)] {
             assert_eq!(LocalName::new(name).unwrap().as_str(), name);
         }
     }

@@ -9,6 +9,7 @@ BEGIN
     INSERT INTO esker_check_name (name) VALUES (NEW.stream);
     SELECT RAISE(ABORT, 'the name of a consumer must be text, and it must not be blank')
         WHERE typeof(NEW.consumer) <> 'text' OR trim(NEW.consumer) = '';
+    SELECT RAISE(ABORT, 'the name of a consumer must not be longer than 65536 bytes') WHERE length(CAST(NEW.consumer AS blob)) > 65536;
     SELECT RAISE(ABORT, 'the offset must be a whole number')
         WHERE NEW.new_offset IS NULL OR NEW.new_offset <> NEW.new_offset | 0;
     SELECT RAISE(ABORT, 'the offset is beyond the newest event of the stream')

@@ -129,6 +129,10 @@ async fn cj_04_what_the_views_refuse_changes_nothing() {
             "consumer",
         ),
         (
+            "INSERT INTO esker_save_offset (stream, consumer, new_offset) VALUES ('s', printf('%.65537c', 'c'), 0)",
+            "65536 bytes",
+        ),
+        (
             "INSERT INTO esker_save_offset (stream, consumer, new_offset) VALUES ('s', 'c', 1)",
             "beyond the newest",
         ),
