@@ -21,13 +21,11 @@ use std::{
 };
 
 use esker_coord_runtime::{
-    Attempt, ConsumerFailure, FailureCause, FailureObserver, JobFailure, Name, Payload, Remote,
+    Attempt, BacklogEntry, ConsumerFailure, FailureCause, FailureObserver, HookBacklog, JobFailure, Name,
+    Payload, Remote,
 };
 use serde::Serialize;
-use tokio::{
-    sync::{mpsc, watch},
-    time::timeout,
-};
+use tokio::{sync::mpsc, time::timeout};
 
 use super::{
     link::{InUse, Link, OnHang, RunChannel},
@@ -37,40 +35,31 @@ use super::{
 /// The longest wait for a program to confirm a report.
 const CONFIRM_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// No job starts while the reports that the program has not confirmed have this size (WORK-78).
-const MAX_BACKLOG_BYTES: usize = 16 << 20;
-
-/// What a report costs besides its texts.
-const REPORT_BYTES: usize = 1024;
-
 /// Queues reports for delivery.
 #[derive(Clone)]
 pub(super) struct ReportSender {
     queue: mpsc::UnboundedSender<FailureReport>,
-    /// The bytes of the reports that exist.
-    backlog: watch::Sender<usize>,
+    backlog: HookBacklog,
 }
 
 impl ReportSender {
     pub(super) fn channel() -> (Self, mpsc::UnboundedReceiver<FailureReport>) {
         let (queue, reports) = mpsc::unbounded_channel();
-        let backlog = watch::Sender::default();
+        let backlog = HookBacklog::default();
         (Self { queue, backlog }, reports)
     }
 
     /// Waits until the program has caught up with its reports.
     pub(super) async fn room(&self) {
-        let mut backlog = self.backlog.subscribe();
-        let _sender_lives = backlog.wait_for(|bytes| *bytes < MAX_BACKLOG_BYTES).await.is_ok();
+        self.backlog.room().await;
     }
 
     fn send(&self, failure: FailedMessage, origin: Option<InUse>) {
-        self.backlog.send_modify(|bytes| *bytes += failure.bytes());
         // If the receiver is gone, the report is dropped, which logs it.
         let _stopped = self.queue.send(FailureReport {
+            _entry: self.backlog.add(failure.bytes()),
             failure,
             origin,
-            backlog: self.backlog.clone(),
             is_delivered: false,
         });
     }
@@ -115,7 +104,7 @@ pub(super) struct FailedMessage {
 impl FailedMessage {
     fn bytes(&self) -> usize {
         let texts = [self.stack.as_ref(), self.payload_json.as_ref(), Some(&self.error)];
-        REPORT_BYTES + texts.into_iter().flatten().map(String::len).sum::<usize>()
+        texts.into_iter().flatten().map(String::len).sum()
     }
 }
 
@@ -294,7 +283,7 @@ pub(super) struct FailureReport {
     failure: FailedMessage,
     /// The process of the run, if there was one.
     origin: Option<InUse>,
-    backlog: watch::Sender<usize>,
+    _entry: BacklogEntry,
     is_delivered: bool,
 }
 
@@ -327,7 +316,6 @@ impl FailureReport {
 
 impl Drop for FailureReport {
     fn drop(&mut self) {
-        self.backlog.send_modify(|bytes| *bytes -= self.failure.bytes());
         if !self.is_delivered {
             let FailedMessage {
                 id,

@@ -66,6 +66,7 @@ pub use worker::{
     dispatcher::{Execution, dispatch},
     error::{FailureCause, JobError, JobFailure},
     executors::{Executor, ExecutorId, ExecutorSlot, Executors},
+    hook_backlog::{BacklogEntry, HookBacklog},
     isolation::{DispatcherGroup, SimulatedProcess},
     options::WorkOptions,
     outcomes::{JobMetrics, Measurement, Observers},

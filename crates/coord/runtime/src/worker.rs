@@ -22,6 +22,7 @@ pub(crate) mod decline;
 pub(crate) mod dispatcher;
 pub(crate) mod error;
 pub(crate) mod executors;
+pub(crate) mod hook_backlog;
 pub(crate) mod isolation;
 pub(crate) mod options;
 pub(crate) mod outcomes;

@@ -107,6 +107,31 @@ fn cj_29_a_hook_that_hangs_delays_no_job_and_no_other_hook() {
 }
 
 #[test]
+fn cj_29_no_handler_starts_while_hooks_have_16_mib_of_failures() {
+    run(async {
+        let world = World::new();
+        let log = Log::default();
+        let worker = Worker::with_state(&world.store, log.clone())
+            .task(async |_: Mail, _| Err::<(), _>(JobError::fail("x".repeat(1 << 19))))
+            .on_error(async |_, job| {
+                job.state().add("hook");
+                sleep(Duration::from_secs(60)).await;
+            });
+
+        let scenario = async {
+            for _ in 0..34 {
+                enqueue(&world, false).await;
+                sleep(Duration::from_millis(100)).await;
+            }
+            assert_eq!(log.take().len(), 32);
+            sleep(Duration::from_secs(60)).await;
+            assert_eq!(log.take().len(), 2);
+        };
+        worker.run_until(scenario).await.unwrap();
+    });
+}
+
+#[test]
 fn cj_45_a_failure_is_reported_only_if_it_may_have_been_stored() {
     for (faults, is_cancelled, is_reported) in [
         (vec![Fault::Unknown], false, true),

@@ -175,6 +175,7 @@ impl BatchHandler for SpawnedHandler<'_> {
         let offset = batch.events()[0].offset;
         let span = tracing::info_span!("batch", stream, consumer = name, offset);
 
+        self.failures.backlog.room().await;
         // Dropping the set aborts the task.
         let mut task = JoinSet::new();
         let handler = Arc::clone(handler);

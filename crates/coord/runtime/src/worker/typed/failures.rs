@@ -7,10 +7,10 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use esker_db_api::sleep;
 use futures_util::future::{Either, select};
-use tokio::{runtime::Handle, sync::watch};
+use tokio::runtime::Handle;
 
 use crate::{
-    Attempt, BoxFuture, ConsumerFailure, JobFailure,
+    Attempt, BoxFuture, ConsumerFailure, HookBacklog, JobFailure,
     worker::{
         attempt::facts::FailureObserver,
         outcomes::{Observers, log_failure},
@@ -33,15 +33,14 @@ pub(super) struct ErrorHooks {
 /// Logs each failure, and spawns a task for each of its hooks.
 pub(super) struct FailureReporter {
     hooks: ErrorHooks,
-    /// Counts the running hooks. Nothing is sent: each hook holds a receiver, so the channel is closed when none runs.
-    running_hooks: watch::Sender<()>,
+    pub(super) backlog: HookBacklog,
 }
 
 impl FailureReporter {
     pub(super) fn new(hooks: ErrorHooks) -> Arc<Self> {
         Arc::new(Self {
             hooks,
-            running_hooks: watch::Sender::default(),
+            backlog: HookBacklog::default(),
         })
     }
 
@@ -55,7 +54,7 @@ impl FailureReporter {
 
     /// Waits until no hook is running, for at most `HOOK_TIMEOUT`.
     pub(super) async fn wait_for_hooks(&self) {
-        if let Either::Right(_) = select(pin!(self.running_hooks.closed()), pin!(sleep(HOOK_TIMEOUT))).await {
+        if let Either::Right(_) = select(pin!(self.backlog.emptied()), pin!(sleep(HOOK_TIMEOUT))).await {
             tracing::warn!("an error hook is still running; the worker no longer waits for it");
         }
     }
@@ -74,22 +73,22 @@ impl FailureReporter {
 
         for hook in self.hooks.of_consumers.iter().cloned() {
             let failure = failure.clone();
-            self.spawn_hook(async move { hook(failure).await });
+            self.spawn_hook(failure.error.len(), async move { hook(failure).await });
         }
     }
 
     /// Runs a hook in a task of its own, which `wait_for_hooks` waits for.
-    fn spawn_hook(&self, hook: impl Future<Output = ()> + Send + 'static) {
+    fn spawn_hook(&self, bytes: usize, hook: impl Future<Output = ()> + Send + 'static) {
         // A worker still reports jobs that have failed permanently while it is being dropped. That can happen outside of a
         // runtime, where no hook can run.
         let Ok(runtime) = Handle::try_current() else {
             return;
         };
 
-        let running = self.running_hooks.subscribe();
+        let entry = self.backlog.add(bytes);
         runtime.spawn(async move {
             hook.await;
-            drop(running);
+            drop(entry);
         });
     }
 }
@@ -102,7 +101,8 @@ impl FailureObserver for FailureReporter {
         for hook in self.hooks.of_jobs.iter().cloned() {
             let failure = failure.clone();
             let job = job.shared();
-            self.spawn_hook(async move { hook(failure, job).await });
+            let bytes = failure.error.len() + job.payload.as_bytes().len();
+            self.spawn_hook(bytes, async move { hook(failure, job).await });
         }
     }
 }
