@@ -1,7 +1,7 @@
 //! The client of a connection, as policies, queries and logs know it.
 //!
 //! A client proves that it holds a key by signing the relay's random *challenge* (NIP-42). One connection can
-//! authenticate several keys. `Outbound` is the connection's buffer of outgoing frames.
+//! authenticate several keys.
 
 mod reply_cache;
 
@@ -28,12 +28,10 @@ pub struct Client {
     address: IpAddr,
     /// The challenge is drawn on first use, since a plain HTTP request needs none.
     challenge: OnceLock<[u8; 16]>,
-    /// The keys that the client has authenticated with.
     keys: RwLock<SortedList<PublicKey>>,
     /// True if the client is on the relay's machine, and so may name the relay by a loopback address.
     pub(crate) is_local: bool,
-    /// Cached replies of read plugins, the external programs that accept or refuse a client's filters. Only replies
-    /// with a time to live (`ttl`) are cached.
+    /// The replies of read plugins that have a time to live.
     pub(crate) plugin_replies: Mutex<ReplyCache>,
 }
 

@@ -1,15 +1,8 @@
 //! The settings of a relay as the commands of the program `esker` see and change them, whether or not a relay runs.
 //!
-//! A relay has two stores: one for events, and a coordination `Store` that holds its settings. A `Node` is the state of
-//! one relay process on those stores. A command builds a node of its own, and acts as `Operator::Local`.
+//! A command builds a [`Node`] of its own, and acts as [`Operator::Local`].
 //!
-//! A *change* is one numbered edit of the settings, which overrides the configuration. It sets one *entry*, such as a
-//! public key, of one *subject*, such as the authors. For example, it allows or bans that entry. An *action* is the
-//! changes that an operator has made in one step. The *history* lists the recent changes, and drops old ones.
-//!
-//! A change commits at once, but its effect on stored events follows later. A ban moves events into the
-//! *quarantine*, where they are hidden until they are restored, or *purged* (deleted permanently). The *leader*, one
-//! elected node, *carries out* this work.
+//! A change commits at once, but its [`Effect`] on stored events follows later, when the leader carries it out.
 
 mod error;
 mod history;
@@ -39,7 +32,9 @@ use crate::{
         moderation::{self, Moderation},
         retention::Pruned,
     },
-    settings::{Change, Effect, Fixed, HistoryEntry, Operator, Settings, Setup, Subject, Target, Value},
+    settings::{
+        Change, Effect, FixedSettings, HistoryEntry, Operator, Settings, Setup, Subject, Target, Value,
+    },
     state::{CopyError, CopySource, StoreCopy, inherit_access},
 };
 
@@ -83,11 +78,11 @@ pub struct Listed {
 
 /// A node on these stores, without listeners or services.
 fn node(events: Arc<dyn EventStore>, coordination: Store, setup: Setup) -> Arc<Node> {
-    let fixed = Fixed {
+    let fixed = FixedSettings {
         private_kinds: setup.private_kinds,
         has_read_policies: setup.has_read_policies,
         limits: setup.limits,
-        ..Fixed::default()
+        ..FixedSettings::default()
     };
     let settings = Settings::new(fixed, setup.rules);
     Node::new(
@@ -104,14 +99,14 @@ fn node(events: Arc<dyn EventStore>, coordination: Store, setup: Setup) -> Arc<N
 /// the queues, streams and schedules of applications are copied too.
 pub async fn copy_store(
     Relay(events, coordination, mut setup): Relay,
-    target: (Arc<dyn EventStore>, Store),
+    (target_events, target_coordination): (Arc<dyn EventStore>, Store),
     kind: CopySource,
     takes_apps: bool,
 ) -> Result<StoreCopy, CopyError> {
     // The copy has the limits of both the source's record and its configuration.
     setup.rules.lifted.clear();
     let source = node(events, coordination, setup);
-    let target = node(target.0, target.1, Setup::default());
+    let target = node(target_events, target_coordination, Setup::default());
     StoreCopy::begin(source, target, kind, takes_apps).await
 }
 
@@ -133,13 +128,10 @@ impl Administration {
     /// Checks a change without making it, and returns the number of events that it would hide, or purge.
     pub async fn preview(&self, change: Change) -> Result<u64, ChangeError> {
         let change = self.node.check(Operator::Local, change).await?;
-        // A `Target` is an author or an event. Only a change that denies (bans) its target hides events.
         match Target::of(&change).filter(|_| change.denies()) {
-            // A ban. Without a limit (`None`), the count is always known.
             Some(target) => Ok(moderation::count(&self.node, &[target], None)
                 .await?
                 .unwrap_or_default()),
-            // A purge. Its entry is the number of the change whose events are in the quarantine.
             None if change.subject == Subject::Quarantine => {
                 Ok(moderation::count_held(&self.node, &[change.entry.parse().unwrap_or_default()]).await?)
             }
@@ -189,7 +181,7 @@ impl Administration {
     /// That is the leader's work. If no relay runs, this call becomes the leader and does it.
     pub async fn carry_out(&self, number: i64) -> Result<(), CommandError> {
         let Self { node, leadership } = self;
-        let moderation = Moderation(node);
+        let moderation = Moderation::new(node);
         // Whichever ends first: a leader has done the work, following the settings fails, or this command has
         // become the leader and done the work itself.
         let done = tokio::select! {
@@ -218,7 +210,7 @@ impl Administration {
         Listed {
             number: made.number,
             action: made.action,
-            until: made.ends,
+            until: made.new_end,
             change: made.change.clone(),
             verb: made.verb(),
             by: made.by,

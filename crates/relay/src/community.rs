@@ -1,8 +1,6 @@
 //! Communities: the relay's members with their invites (NIP-43), and its rooms (NIP-29).
 //!
-//! These functions list what both features add to a relay. A *service* is a background task. A *policy* accepts or
-//! refuses an incoming event. A *handler* decides about an event inside the transaction that stores it, so it can
-//! also change state.
+//! These functions list what both features add to a relay.
 
 mod lists;
 pub(crate) mod members;
@@ -28,11 +26,8 @@ pub(crate) fn services(node: &Arc<Node>) -> Vec<Service> {
     rooms::service::services(node)
         .into_iter()
         .chain([
-            // Replaces provisional lists of members and rooms by versions with a later date, which clients accept.
             provisional_lists::service(),
-            // Releases the replies that are held back for a missing parent, once a public parent arrives.
             rooms::held::service(),
-            // Finds the events that are hidden because their `h` tag names no room of this relay.
             rooms::orphans::service(node),
         ])
         .collect()
@@ -46,12 +41,11 @@ pub(crate) fn handlers() -> Vec<Arc<dyn Handler>> {
     ]
 }
 
-/// Returns the policies of rooms. One checks the events that `previous` tags name. The other applies a room's rules
-/// to the replies, reactions, zaps and reports that name one of its events.
+/// Returns the policies of rooms.
 pub(crate) fn policies(node: &Arc<Node>) -> Vec<Arc<dyn Policy>> {
     vec![
         Arc::new(rooms::references::TimelineReferences::new(node)),
-        Arc::new(rooms::answers::AnswerRules(Arc::clone(node))),
+        Arc::new(rooms::replies::ReplyRules(Arc::clone(node))),
     ]
 }
 

@@ -193,7 +193,6 @@ pub struct Counters {
     pub(crate) tls_warning: Warning,
     /// Events removed because they had expired.
     pub expired: Counter,
-    /// The refused events, indexed by `Refusal`.
     refused: [Counter; Refusal::ALL.len()],
     /// The accepted events of each kind.
     pub(crate) by_kind: ByKind,

@@ -1,9 +1,7 @@
 //! Plugs the relay's features, such as members, rooms and hooks, into a node (RELAY-100).
 //!
-//! The node's core knows these features only through traits. `visibility` decides which events a reader sees, and
-//! `membership` handles invites and the lists of members. A *part* is one kind of the relay's stored state, which
-//! knows how it is loaded, checked and copied. `parts` is the only list of them, so checks, copies and restores
-//! cover exactly these, in this order.
+//! The node's core knows these features only through traits. This is the only list of parts, so checks, copies and
+//! restores cover exactly these, in this order.
 
 use std::sync::Arc;
 
@@ -18,11 +16,13 @@ use crate::{
     },
 };
 
-/// Returns the features of a node. `hooks` are its configured hooks, which turn matching events into jobs.
+/// Returns the features of a node that has these hooks.
 pub(crate) fn extensions(hooks: &[Hook]) -> Extensions {
     let rooms = Arc::new(Rooms::default());
     Extensions {
-        visibility: Arc::new(RoomVisibility(Arc::clone(&rooms))),
+        visibility: Arc::new(RoomVisibility {
+            rooms: Arc::clone(&rooms),
+        }),
         membership: Arc::new(Members),
         parts: vec![
             Arc::new(Keys),

@@ -1,6 +1,4 @@
 //! The lines of the health report (RELAY-107).
-//!
-//! A `Finding` is one line: the result of one check, with a `Level` that says how serious it is.
 
 pub use esker_support::finding::{Finding, Level};
 

@@ -1,14 +1,7 @@
 //! Handlers: code that decides about events inside a write turn (RELAY-51).
 //!
-//! A *write turn* is a transaction in which a caller reads, decides and writes, while all other writers wait. A
-//! *policy*, by contrast, accepts or refuses an event before any transaction. A `Node` is one of the relay processes
-//! that share a store.
-//!
-//! Events come from clients, from *mirrors*, which copy them from another relay, and from *hooks*, whose programs run
-//! for stored events and may print new ones. A *room* is what NIP-29 calls a group, and `extensions.visibility` has the
-//! rules of rooms. A *withdrawal* is a deletion request (NIP-09) or a request to vanish (NIP-62).
-//!
-//! Within `Handlers`, a handler is identified by its index in the list.
+//! Events come from clients, from mirrors and from hooks. Within [`Handlers`], a handler is identified by its index in
+//! the list.
 
 use std::{borrow::Cow, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
@@ -56,8 +49,8 @@ pub trait Handler: Send + Sync {
         1
     }
 
-    /// Inserts the acceptable events, and returns an answer for each event, in order. All writes to the turn
-    /// commit unless this returns an error.
+    /// Inserts the acceptable events, and returns a decision for each event, in order. All writes to the turn commit
+    /// unless this returns an error.
     fn handle<'a>(
         &'a self,
         node: &'a Node,
@@ -81,7 +74,7 @@ pub struct Incoming {
     pub client: Option<Arc<Client>>,
 }
 
-/// A handler's answer about one event. Texts begin with a standard prefix such as `restricted:`.
+/// A handler's decision about one event. Texts begin with a standard prefix such as `restricted:`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Handled {
@@ -97,7 +90,6 @@ pub enum Handled {
 pub(crate) struct Handlers {
     pub(crate) node: Arc<Node>,
     list: Vec<Arc<dyn Handler>>,
-    /// The number of built-in handlers.
     built_in: usize,
 }
 
@@ -139,8 +131,8 @@ impl Handlers {
             }
 
             let node = &handlers.node;
-            // The rules of rooms can decide about a mirrored event without a turn. `admits` returns `None` if the event
-            // does not concern rooms. Another handler then wants it, so it is refused.
+            // The rules of rooms can decide about a mirrored event without a turn. If it does not concern rooms,
+            // another handler wants it, so it is refused.
             let admitted = node.extensions.visibility.admits(node, offered.event);
             let admitted = admitted.unwrap_or_else(|| Err(PrefixedReason::blocked(CLIENTS_ONLY)));
             Answer::of(Refusal::Policy, admitted)
@@ -160,7 +152,7 @@ impl Handlers {
         self.list[handler].batch().max(1)
     }
 
-    /// Begins a turn, lets a handler decide about the events, and commits. Returns the answers in order.
+    /// Begins a turn, lets a handler decide about the events, and commits. Returns the decisions in order.
     pub(crate) async fn commit(
         &self,
         handler: usize,
@@ -171,16 +163,16 @@ impl Handlers {
         self.node.is_full().await;
 
         let mut turn = self.begin(Some(handler)).await?;
-        let answers = self.handle(handler, &mut turn, events).await?;
+        let decisions = self.handle(handler, &mut turn, events).await?;
         turn.commit().await?;
 
-        // The turn has committed, so a panic or a timeout in this callback must not change the answers.
+        // The turn has committed, so a panic or a timeout in this callback must not change the decisions.
         let committed = AssertUnwindSafe(async { self.list[handler].committed(&self.node).await });
         let _ = timeout(TIME_LIMIT, committed.catch_unwind()).await;
-        Ok(answers)
+        Ok(decisions)
     }
 
-    /// Runs a handler. A timeout, a panic or a wrong number of answers becomes an error.
+    /// Runs a handler. A timeout, a panic or a wrong number of decisions becomes an error.
     async fn handle(
         &self,
         handler: usize,
@@ -189,18 +181,18 @@ impl Handlers {
     ) -> Result<Vec<Handled>, HandlerError> {
         let work = AssertUnwindSafe(async { self.list[handler].handle(&self.node, turn, events).await });
         let result = timeout(TIME_LIMIT, work.catch_unwind()).await;
-        let answers = result
+        let decisions = result
             .map_err(|_| "a handler took too long")?
             .map_err(|_| "a handler panicked")??;
 
-        if answers.len() != events.len() {
+        if decisions.len() != events.len() {
             return Err("a handler did not answer each event".into());
         }
-        Ok(answers)
+        Ok(decisions)
     }
 
     /// Inserts the events that a hook has printed, each through the handler that wants it. The caller owns the turn and
-    /// commits it. Returns the answers in order.
+    /// commits it. Returns the decisions in order.
     pub(crate) async fn insert(
         &self,
         turn: &mut Turn<'_>,
@@ -208,19 +200,18 @@ impl Handlers {
     ) -> Result<Vec<Handled>, HandlerError> {
         let handler_of: Vec<_> = events.iter().map(|event| self.wanting(event)).collect();
         let node = &*self.node;
-        let mut answers = Vec::new();
+        let mut decisions = Vec::new();
 
-        // A reply that names no room belongs to the room of its parent, the event that it replies to. First refuse the
-        // replies that this room does not accept. `admits_answer` accepts every other event.
+        // First refuse the replies that their parents' rooms do not accept.
         let mut is_admitted = vec![true; events.len()];
         for (index, event) in events.iter().enumerate() {
             let admitted = node
                 .extensions
                 .visibility
-                .admits_answer(node, event, Some(node.clock.now()));
+                .admits_reply(node, event, Some(node.clock.now()));
             match admitted.await {
                 Err(AdmissionError::Refused(reason)) => {
-                    answers.push((index, Handled::Refused(reason.into())));
+                    decisions.push((index, Handled::Refused(reason.into())));
                     is_admitted[index] = false;
                 }
                 other => other?,
@@ -233,8 +224,6 @@ impl Handlers {
                 .filter(|index| is_admitted[*index] && handler_of[*index] == handler)
                 .collect();
             for batch in indexes.chunks(handler.map_or(usize::MAX, |handler| self.batch(handler))) {
-                // The missing parent of a reply may be in a private room. `mark_reply` asks the store to hide such a
-                // reply while its parent is missing, and leaves other events unchanged.
                 let marked_events = batch
                     .iter()
                     .map(|index| node.mark_reply(Arc::clone(&events[*index])));
@@ -252,12 +241,12 @@ impl Handlers {
                         self.handle(handler, turn, &incoming).await?
                     }
                 };
-                answers.extend(batch.iter().copied().zip(handled));
+                decisions.extend(batch.iter().copied().zip(handled));
             }
         }
 
-        answers.sort_by_key(|(index, _)| *index);
-        Ok(answers.into_iter().map(|(_, answer)| answer).collect())
+        decisions.sort_by_key(|(index, _)| *index);
+        Ok(decisions.into_iter().map(|(_, answer)| answer).collect())
     }
 }
 

@@ -1,49 +1,40 @@
 //! Hooks: each stored event that matches a filter becomes a job for a program, a web hook or a queue of the app (RELAY-52).
 //!
+//! This file has the definition of a [`Hook`], and the services that it needs:
+//!
 //! 1. `follower.rs` reads the change log, and enqueues the jobs. `matching.rs` finds the hooks of an event.
-//! 2. Each node has a worker for each program and web hook. It delivers the jobs through `program.rs` or `web.rs`.
+//! 2. Each node has a worker for each program and web hook (`worker.rs`). It delivers the jobs through `program.rs` or
+//!    `web.rs`.
 //!
-//! The events that a program prints are its *answers*. `chains.rs` keeps hooks from answering each other forever.
-//!
-//! The *change log* has the stored events in commit order. A *room* is what NIP-29 calls a group. A *guard*
-//! (`Visibility`) is the test that hides a room's events from a reader. An event's *audience* is the room under
-//! which the store files it: the room in its `h` tag, or else the room of the event that it replies to. A *node* is
-//! one process of the relay, and a *service* is one of its background tasks.
+//! Both ask `privacy.rs` which events of rooms a hook may get. The events that a program prints are its *replies*, and
+//! `chains.rs` keeps hooks from replying to each other forever.
 
 mod chains;
 mod filters;
 mod follower;
 mod matching;
 mod panel;
+mod privacy;
 mod program;
 mod restored;
 mod state;
 mod web;
+mod worker;
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use esker_coord_runtime::{Attempt, CancellationToken, JobError, Name, Queue, QueueOptions, WorkOptions};
-use esker_events_api::{Guard as _, audience};
+use esker_coord_runtime::{Name, Queue, QueueOptions};
+
 use esker_external::Connector;
-use esker_nostr::{Canonical, Event, Filter, Keys, nip19};
+use esker_nostr::{Filter, Keys, nip19};
 use tokio::sync::OnceCell;
 
 use self::web::Endpoint;
 pub(crate) use self::{panel::HookPanel, state::HookState};
-use crate::{
-    error::Error,
-    handlers::Handlers,
-    identity::Signer,
-    node::{Node, Visibility},
-    services::{Service, ServiceError},
-};
+use crate::{error::Error, handlers::Handlers, identity::Signer, node::Node, services::Service};
 
 /// The seconds after which a delivery that a stopped node had begun is tried again.
 const CLAIM_SECS: i64 = 15;
-
-/// The longest wait between two checks for a hook's first job. The queue signals a new job, but that signal may be
-/// lost.
-const FIRST_JOB_PAUSE: Duration = Duration::from_mins(1);
 
 /// Turns each stored event that matches a filter into a job. Add it with [`Builder::hook`](crate::Builder::hook). The
 /// event store and the job store must share one open database, so that one transaction can write to both.
@@ -56,7 +47,7 @@ pub struct Hook {
     name: String,
     filter: Filter,
     target: HookTarget,
-    /// The keys that sign a program's answers. They are set by `signing`, or loaded from the store at the start.
+    /// The keys that sign a program's replies. They are set by `signing`, or loaded from the store at the start.
     keys: OnceCell<Keys>,
     concurrency: usize,
     timeout: Duration,
@@ -96,7 +87,8 @@ impl Hook {
     }
 
     /// Runs a command with `sh -c` for each event, which is a line on its standard input. It may print events, one on each line:
-    /// signed, or as templates for the hook's key. They commit with the end of the job, so each event is answered exactly once.
+    /// signed, or as templates for the hook's key. They commit with the end of the job, so each event gets its replies
+    /// exactly once.
     pub fn program(name: impl Into<String>, filter: Filter, command: impl Into<String>) -> Self {
         Self::new(name, filter, HookTarget::Program(command.into()))
     }
@@ -134,7 +126,8 @@ impl Hook {
         Self { attempts, ..self }
     }
 
-    /// Sets the number of answers in a row after which a program is no longer run, in case hooks answer each other. Default 10.
+    /// Sets the number of replies in a row after which a program is no longer run, in case hooks reply to each other.
+    /// Default 10.
     pub fn max_chain(self, max_chain: u32) -> Self {
         Self { max_chain, ..self }
     }
@@ -175,14 +168,6 @@ impl Hook {
         matches!(self.target, HookTarget::Program(_))
     }
 
-    /// Returns the guard that decides which events of rooms the hook gets. The hook reads as its own key, if it has
-    /// one, and may also read the rooms that `filter` names. `for_new_events` leaves bans out of the guard.
-    fn visibility(&self, node: &Arc<Node>, filter: &Filter) -> Visibility {
-        node.visibility(self.keys.get().map(Keys::public).into_iter().collect())
-            .for_new_events()
-            .with_rooms_of(filter)
-    }
-
     fn service_name(&self) -> String {
         format!("hook {}", self.name)
     }
@@ -195,8 +180,7 @@ impl Hook {
         }
     }
 
-    /// Opens the queue of its jobs.
-    fn jobs(&self, node: &Node) -> esker_coord_runtime::Result<Queue> {
+    fn open_queue(&self, node: &Node) -> esker_coord_runtime::Result<Queue> {
         let mut options = QueueOptions {
             max_attempts: self.attempts.into(),
             ..QueueOptions::default()
@@ -265,13 +249,13 @@ pub(crate) fn services(
     };
     let hooks: Hooks = hooks.into_iter().map(connected).map(Arc::new).collect();
 
-    let worker = |hook: &Arc<Hook>| {
+    let worker_service = |hook: &Arc<Hook>| {
         let own = Arc::clone(hook);
         let described = Arc::clone(hook);
         let handlers = Arc::clone(handlers);
-        let all = Arc::clone(&hooks);
+        let all_hooks = Arc::clone(&hooks);
         let service = Service::on_every_node(hook.service_name(), move |_| {
-            work(Arc::clone(&own), Arc::clone(&all), Arc::clone(&handlers))
+            worker::work(Arc::clone(&own), Arc::clone(&all_hooks), Arc::clone(&handlers))
         });
         service.status(move || described.describe())
     };
@@ -279,80 +263,7 @@ pub(crate) fn services(
     let workers = hooks
         .iter()
         .filter(|hook| !matches!(hook.target, HookTarget::Queue(_)))
-        .map(worker);
+        .map(worker_service);
     let follower = (!hooks.is_empty()).then(|| follower::service(Arc::clone(&hooks)));
     Ok(follower.into_iter().chain(workers).collect())
-}
-
-/// Delivers a hook's jobs, without end. `all` has all hooks of the relay.
-async fn work(hook: Arc<Hook>, all: Hooks, handlers: Arc<Handlers>) -> Result<(), ServiceError> {
-    tracing::info!("the hook `{}` {}", hook.name, hook.describe());
-    let queue = hook.jobs(&handlers.node)?;
-
-    // A worker polls every few seconds, which adds up over many hooks that never have a job. So it starts with the first job.
-    let mut wakes = queue.listen().await?;
-    while queue.next_ready_at().await?.is_none() {
-        wakes.recv_timeout(FIRST_JOB_PAUSE).await?;
-    }
-    drop(wakes);
-
-    let options = WorkOptions {
-        concurrency: hook.concurrency,
-        ..WorkOptions::default()
-    };
-    let deliver = async move |job: &Attempt| deliver(&hook, &all, &handlers, job).await;
-    queue.work(options, deliver, CancellationToken::new()).await?;
-    Ok(())
-}
-
-/// Returns `false` if a moderator has deleted the event, or the hook may no longer read its room.
-async fn may_see(hook: &Hook, node: &Arc<Node>, event: &Event) -> Result<bool, ServiceError> {
-    let visibility = hook.visibility(node, &hook.filter);
-
-    // A job's payload lacks the audience that a reply in a room was stored with, and the guard needs it. So find the
-    // room of the reply's parent (`Answered`), and rebuild the stored form. `None` and `false` are for a reply that
-    // was stored before it got its audience or its parent. `guards_events` is true if any event may be hidden.
-    let mut stored = event.json().clone();
-    if let Some(audiences) = node.store.audiences()
-        && node.guards_events()
-        && audience::is_reply(event)
-        && let [room, ..] = &audience::Answered::by(audiences, event).await?.rooms[..]
-    {
-        stored = event.with_audience(room, None, false).stored().clone();
-    }
-
-    if visibility.sees(Canonical::new(&stored)) {
-        return Ok(true);
-    }
-
-    // The guard also hides events while this node's view of the rooms lags behind the store. Catch up and check again.
-    // `_turn` is a transaction that blocks all other writers, so the view cannot fall behind meanwhile.
-    let _turn = node.begin_short().await?;
-    visibility
-        .catch_up(node.store.log().end().await?.offset())
-        .await?;
-    Ok(visibility.sees(Canonical::new(&stored)))
-}
-
-/// Delivers one job, unless its event was hidden after the job was enqueued.
-async fn deliver(hook: &Hook, all: &[Arc<Hook>], handlers: &Handlers, job: &Attempt) -> Result<(), JobError> {
-    let node = &handlers.node;
-    if let Ok(event) = Event::parse(job.payload.as_bytes()) {
-        if node.settings().hides(&event).is_some() {
-            return Err(JobError::fail(
-                "the event or its author was banned before the delivery",
-            ));
-        }
-        if !may_see(hook, node, &event).await? {
-            return Err(JobError::fail(
-                "before the delivery, a moderator deleted the event, or its room was closed to the hook",
-            ));
-        }
-    }
-
-    match &hook.target {
-        HookTarget::Program(command) => program::deliver(hook, all, command, handlers, job).await,
-        HookTarget::Web(Ok(endpoint)) => endpoint.deliver(hook, node, job).await,
-        HookTarget::Web(Err(_)) | HookTarget::Queue(_) => unreachable!("such a hook has no worker"),
-    }
 }

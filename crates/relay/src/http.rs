@@ -64,8 +64,7 @@ const TLS_HANDSHAKE: &[u8] = &[0x16, 0x03];
 /// Serves an HTTP connection. A request goes to the relay of its host, and an upgraded WebSocket continues in a task of
 /// its own. Both the request and the response have a timeout, so no client can hold an unused connection.
 ///
-/// `relay` supplies the limits, the counters and the phase of a shutdown. `permit` counts the connection against the
-/// limits on connections.
+/// `relay` supplies the limits, the counters and the phase of a shutdown.
 pub(crate) async fn serve(
     relay: Arc<Relay>,
     hosts: Arc<Hosts>,
@@ -73,9 +72,7 @@ pub(crate) async fn serve(
     client: Client,
     permit: ConnectionPermit,
 ) {
-    // The account counts this connection's memory. It is revoked to close the connection when memory is short.
     let account = Arc::clone(permit.account());
-    // The timer tracks when the exchange last made progress, so that a stalled connection can be closed.
     let progress = Arc::new(ProgressTimer::new());
     // `Socket` is an `Either`, whose right side is a TLS stream.
     let is_encrypted = matches!(stream, Socket::Right(_));
@@ -88,7 +85,6 @@ pub(crate) async fn serve(
         progress: Arc::clone(&progress),
     };
 
-    // These flags tell the code below whether any request has arrived, and whether the latest one was an upload.
     let has_request = Arc::new(AtomicBool::new(false));
     let has_upload = Arc::new(AtomicBool::new(false));
     let service_has_request = Arc::clone(&has_request);

@@ -1,5 +1,4 @@
-//! The numbers of the event kinds for lists, for reports, for rooms and for the relay's members (NIP-43). A *room* is what NIP-29
-//! calls a group.
+//! The numbers of the event kinds for lists, for reports, for rooms and for the relay's members (NIP-43).
 
 use std::ops::RangeInclusive;
 

@@ -9,16 +9,10 @@
 //! - `part.rs`, `recovery.rs`, `check.rs` and `mirror.rs` handle files in copies, restores, checks and backups.
 //! - `page.rs` is the console's page for files.
 //!
-//! Blossom is the HTTP protocol with which Nostr clients upload and fetch files by their SHA-256. A *token* is a signed
-//! event that authorises such a request. A *reservation* is the share of the quotas that a running upload holds.
+//! Blossom is the HTTP protocol with which Nostr clients upload and fetch files by their SHA-256. Its specifications
+//! are numbered `BUD-nn`.
 //!
-//! The *storage* is a local folder or an S3 bucket. To *spool* an upload is to write its body to a temporary file. A
-//! *node* is one of the relay processes that share a store.
-//!
-//! This file has the state that the modules share, and the files' line of the health report. That line names the
-//! storage's latest failure until it is over, for at most `FAILURE_SHOWN`. A failure to read is over when the files are
-//! readable again. Any other failure is over when an upload succeeds, or usually when a *probe* does: a test by
-//! `maintenance.rs` that writes an empty file.
+//! This file has the state that the modules share, and the files' line of the health report.
 
 mod cache;
 mod catalog;
@@ -65,7 +59,6 @@ use crate::{
     text::duration,
 };
 
-/// The name of the line in the health report.
 const CHECK: &str = "files";
 
 /// The advice for a storage folder that fails.
@@ -116,32 +109,36 @@ pub(crate) struct Media {
     dropped_reservations: Mutex<BTreeSet<String>>,
     /// The pictures that wait for the removal of their metadata.
     cleaning: CleaningQueue,
-    /// The numbers of refused requests.
     refusals: RefusalCounts,
 }
 
 /// The advice for a bucket that fails. If a key, a secret or the region is wrong, the error's own text says so.
 const BUCKET_REMEDY: &str = "unless the error names another cause, check that the server at `media.s3_url` is up and reachable; then run `esker check`";
 
-/// The storage's latest failure.
+/// The storage's latest failure, which the health report names until it is over, for at most [`FAILURE_SHOWN`]. A
+/// failure to read is over when the files are readable again. Any other failure is over when an upload succeeds, or
+/// usually when a *probe* does, which writes an empty file.
 #[derive(Clone)]
 struct StorageFailure {
     at: Instant,
-    /// True if a file could not be read. No successful write ends such a failure.
-    is_of_reading: bool,
-    /// True if a file could not be written. If probes succeed before and after such a failure, the storage may refuse
-    /// only files with content, so `maintenance.rs` sets `needs_upload`.
-    is_of_writing: bool,
+    action: StorageAction,
     /// True if only a real upload can show that the failure is over, because a probe works even on a full disk.
     needs_upload: bool,
-    /// The message for the log and the health report.
     text: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum StorageAction {
+    Read,
+    Write,
+    Remove,
+    Describe,
 }
 
 impl StorageFailure {
     /// Returns `true` if a successful probe would show that the failure is over.
     fn is_outage(&self) -> bool {
-        !self.is_of_reading && !self.needs_upload
+        self.action != StorageAction::Read && !self.needs_upload
     }
 }
 
@@ -160,15 +157,19 @@ impl Media {
         })
     }
 
-    /// Notes a failure of the storage, and returns the refusal for the client, which does not name the cause. `action`
-    /// is the verb for the message. The verbs `read` and `write` also classify the failure.
-    fn failed(&self, action: &str, error: &std::io::Error) -> FileRefusal {
-        let text = format!("cannot {action} a file in {}: {error}", self.storage);
+    /// Notes a failure of the storage, and returns the refusal for the client, which does not name the cause.
+    fn failed(&self, action: StorageAction, error: &std::io::Error) -> FileRefusal {
+        let verb = match action {
+            StorageAction::Read => "read",
+            StorageAction::Write => "write",
+            StorageAction::Remove => "remove",
+            StorageAction::Describe => "describe",
+        };
+        let text = format!("cannot {verb} a file in {}: {error}", self.storage);
         let refusal = FileRefusal::of_storage(error);
         let before = self.failure.lock().replace(StorageFailure {
             at: Instant::now(),
-            is_of_reading: action == "read",
-            is_of_writing: action == "write",
+            action,
             needs_upload: refusal == FileRefusal::NO_SPACE,
             text: text.clone(),
         });
@@ -183,12 +184,14 @@ impl Media {
     /// Notes a failure to read a file. `maintenance.rs` retries the file, and clears the failure once it is readable.
     fn failed_to_read(&self, hash: &str, error: &std::io::Error) -> FileRefusal {
         self.unreadable.lock().insert(hash.to_owned());
-        self.failed("read", error)
+        self.failed(StorageAction::Read, error)
     }
 
     /// Notes that an upload was written. That does not end a failure to read, because other files may still be lost.
     fn note_success(&self) {
-        self.failure.lock().take_if(|failure| !failure.is_of_reading);
+        self.failure
+            .lock()
+            .take_if(|failure| failure.action != StorageAction::Read);
     }
 
     /// The finding for a local disk that is nearly full. `usage` describes the size and number of the files. A bucket

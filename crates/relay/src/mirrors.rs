@@ -1,18 +1,14 @@
 //! Mirrors: services that keep the store in sync with other relays (RELAY-29).
 //!
-//! Each mirror runs a [`Synchronisation`] on the leader. A *screen* decides about each event in one
-//! direction: downloads pass the relay's own policies, and uploads include only what the other relay may
-//! read. `history.rs` derives further mirrors from the owners' relay lists.
-//!
-//! A *service* is a background task of the relay, and the *leader* is the one node (process) that runs the mirrors'
-//! services. A *pass* is one traversal of all events that match a mirror's filter. An event is *declined* if this
-//! relay's own rules keep it from being transferred. A *room* is a NIP-29 group, and only its members may read a
-//! private one. A *plugin* is an external program that accepts or refuses events.
+//! Each [`Mirror`] runs a `Synchronisation` on the leader (`task.rs`). Downloads pass the relay's own policies, and
+//! uploads include only what the other relay may read (`screens.rs`). An event that these keep from being transferred
+//! is *declined*. `history.rs` derives further mirrors from the owners' relay lists.
 
 mod deleted;
 mod history;
 mod panel;
 mod screens;
+mod task;
 mod upload;
 
 use std::sync::{
@@ -21,16 +17,11 @@ use std::sync::{
 };
 
 use esker_events_api::Observing;
-use esker_events_sync::{
-    DECLINED_AS_PRIVATE, Direction, Phase, Screen, Seen, Status, Synchronisation, dialer, document_fetcher,
-};
+use esker_events_sync::{Direction, Phase, Screen, Seen, Status};
 use esker_external::Connector;
 use esker_nostr::{Filter, Keys};
 use esker_support::redact;
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep_until},
-};
+use tokio::sync::watch;
 
 use self::deleted::DeletedCache;
 pub use self::{
@@ -45,7 +36,7 @@ pub(crate) use self::{
 use crate::{
     node::{Copier, Item, Node, Part},
     policy::{Plugin, Policies},
-    services::{Service, ServiceError, status::Health},
+    services::{Service, status::Health},
     settings::{Settings, is_lasting},
 };
 
@@ -53,8 +44,6 @@ use crate::{
 const RULES_REMEDY: &str = "to copy the declined events, admit their authors with `esker allow`, \
     fetch a missing room with `esker room move-in`, or change the rule that declined them; \
     `esker sync` copies strangers' events once, without admitting their authors";
-/// Contact lists change all the time, so the pass that they cause waits this many times as long as the last one took.
-const REST_FACTOR: u32 = 100;
 
 /// Another relay that is kept in sync with this one, for [`Builder::mirror`](crate::Builder::mirror).
 #[derive(Debug, Clone)]
@@ -159,7 +148,7 @@ impl Mirror {
     }
 
     /// Returns `true` if the mirror should upload events, but the other relay may not read them.
-    fn is_closed(&self, settings: &Settings) -> bool {
+    fn is_upload_closed(&self, settings: &Settings) -> bool {
         self.direction != Direction::Down && !self.is_member && Upload::is_closed(settings)
     }
 
@@ -250,10 +239,8 @@ impl MirrorTasks {
 
     fn of(&self, mirror: Mirror) -> MirrorTask {
         MirrorTask {
-            screens: (
-                screens::download(&self.node, &self.policies, &self.deleted, &mirror),
-                screens::upload(&self.node, &mirror),
-            ),
+            download_screen: screens::download(&self.node, &self.policies, &self.deleted, &mirror),
+            upload_screen: screens::upload(&self.node, &mirror),
             mirror,
             connector: self.connector.clone(),
             ephemeral: Arc::clone(&self.ephemeral),
@@ -265,11 +252,8 @@ impl MirrorTasks {
     }
 }
 
-/// The saved progress of mirrors and of `esker sync`, as a `Part`: one kind of the relay's stored state, which says how
-/// that state is copied to another store.
-///
-/// The positions are stored as named blobs. They refer to offsets in their own store's change log, so they have no
-/// copier, and a mirror on the copy makes a new pass instead.
+/// The saved progress of mirrors and of `esker sync`. The positions refer to offsets in their own store's change log,
+/// so they are not copied, and a mirror on the copy makes a new pass instead.
 pub(crate) struct SyncPositions;
 
 impl Part for SyncPositions {
@@ -282,14 +266,12 @@ impl Part for SyncPositions {
     }
 }
 
-/// All that a mirror needs to run.
 #[derive(Clone)]
 struct MirrorTask {
     mirror: Mirror,
-    /// Opens the connections to the other relay.
     connector: Connector,
-    /// The screens for downloads and for uploads.
-    screens: (Screen, Screen),
+    download_screen: Screen,
+    upload_screen: Screen,
     /// The ephemeral events that this relay has seen, shared by all mirrors.
     ephemeral: Arc<Seen>,
     status: watch::Sender<Status>,
@@ -320,13 +302,13 @@ fn service(node: &Arc<Node>, task: MirrorTask) -> (Service, MirrorHandle) {
     let awaits_pass = Arc::clone(&task.awaits_pass);
     let node = Arc::clone(node);
     let service = Service::on_leader(format!("mirror {}", handle.url), move |node| {
-        task.clone().run(node)
+        task.clone().keep_in_sync(node)
     });
 
     (
         service.restartable().health(move || {
             let status = status.borrow();
-            if mirror.is_closed(&node.settings()) {
+            if mirror.is_upload_closed(&node.settings()) {
                 let reason = mirror.upload().closed_reason();
                 return (Health::Failing, format!("sends nothing ({reason}); {}", *status));
             }
@@ -354,150 +336,5 @@ fn health(status: &Status) -> Health {
         _ if status.is_shut_out || delivers_nothing => Health::Failing,
         _ if status.is_up_to_date() => Health::Working,
         _ => Health::Lagging,
-    }
-}
-
-impl MirrorTask {
-    /// Returns when this relay gains a private room after the mirror has declined events as private. They may belong to
-    /// that room, so a new pass is due.
-    async fn wait_for_private_room(&self, node: &Node) {
-        // The visibility rule decides who may see which events, and `changes` signals that it may have changed.
-        let rule = &node.extensions.visibility;
-        let mut changes = rule.changes();
-        let initial_count = rule.private_room_count();
-        // `watch::Receiver::wait_for` could deadlock here: it would lock the channel and then the rooms, and a sender
-        // takes those locks in the opposite order.
-        while changes.changed().await.is_ok() {
-            if rule.private_room_count() > initial_count
-                && self.status.borrow().declined.contains_key(DECLINED_AS_PRIVATE)
-            {
-                return;
-            }
-        }
-    }
-
-    /// Returns when the mirror has caught up and declined events, and the settings may accept more than when it began.
-    async fn wait_for_admission(&self, node: &Node) {
-        let began = Instant::now();
-        let first = node.snapshot();
-        self.awaits_pass.store(false, Relaxed);
-
-        // `self` has the sender, so waiting cannot fail.
-        let mut status = self.status.subscribe();
-        let _ = status.wait_for(|status| status.phase == Phase::CaughtUp).await;
-        let rest_until = Instant::now() + REST_FACTOR * began.elapsed();
-        let _ = status.wait_for(|status| status.declined_events() > 0).await;
-
-        let is_changed = |settings: &Settings| {
-            let history = settings.stored.history.iter().rev();
-            let mut changes = history.take_while(|made| made.number > first.stored.number);
-            !Arc::ptr_eq(&settings.rules, &first.rules) || changes.any(|made| !made.change.denies())
-        };
-        let has_new_follows = async {
-            node.wait_for(|settings| !settings.has_groups_of(&first)).await;
-            self.awaits_pass.store(true, Relaxed);
-            sleep_until(rest_until).await;
-        };
-        tokio::select! {
-            _ = node.wait_for(is_changed) => {}
-            () = has_new_follows => {}
-        }
-    }
-
-    /// Builds the synchronisation for the present settings, with the filters to give it.
-    fn synchronisation(
-        &self,
-        node: &Arc<Node>,
-        keys: Option<Keys>,
-    ) -> (Synchronisation<'static>, Vec<Filter>) {
-        let Mirror {
-            url,
-            direction,
-            filters,
-            ..
-        } = &self.mirror;
-        // Events beyond the longest retention are skipped, or each pass would fetch and refuse them.
-        let horizon = node
-            .settings()
-            .longest_retention()
-            .filter(|_| !self.mirror.asks_for_lasting_kinds());
-        let clock = node.clock.clone();
-        let store = node.public_view(Filter::default()).0;
-        let filters = filters.iter().map(|filter| node.public_view(filter.clone()).1);
-
-        // `without` leaves out the private kinds, unless the filter names kinds. `holding_replies` hides a
-        // downloaded reply while its missing parent may belong to a private room. The other relay's information
-        // document (NIP-11) tells whether that relay has rooms.
-        let mut mirror = Synchronisation::with(url, store, *direction)
-            .connecting_with(dialer(self.connector.clone(), url.clone()))
-            .without(node.settings().fixed.private_kinds.clone())
-            .screening(Arc::clone(&self.screens.0), Arc::clone(&self.screens.1))
-            .holding_replies(node.hold_rule(self.mirror.includes_private))
-            .fetching_document_with(document_fetcher(self.connector.clone(), url.clone()))
-            .not_before(move || horizon.map(|seconds| clock.now().saturating_sub(seconds)))
-            .sharing(Arc::clone(&self.ephemeral))
-            .with_clock(node.clock.clone());
-        mirror = match (keys, &self.mirror.identity) {
-            (Some(keys), MirrorIdentity::Own(_)) => mirror.authenticating_user(keys),
-            (Some(keys), _) => mirror.authenticating(keys),
-            (None, _) => mirror,
-        };
-        if !self.mirror.keeps_withdrawn {
-            mirror = mirror.fetching_withdrawals();
-        }
-        (mirror, filters.collect())
-    }
-
-    /// Runs the mirror, and restarts it whenever a setting that it was built from changes.
-    async fn run(self, node: Arc<Node>) -> Result<(), ServiceError> {
-        let url = &self.mirror.url;
-        let keys = match &self.mirror.identity {
-            MirrorIdentity::Relay => Some(node.signer().await?.keys().clone()),
-            MirrorIdentity::Own(keys) => Some(keys.clone()),
-            MirrorIdentity::Anonymous => None,
-        };
-
-        loop {
-            let longest = node.settings().longest_retention();
-            self.status.send_replace(Status::default());
-
-            let rule = &node.extensions.visibility;
-            let mut changes = rule.changes();
-
-            // The visibility rule is active if the store may have events that not everybody sees. `public_view` then
-            // hides those from the mirror.
-            let hides_events = rule.is_active(&node.settings());
-            let is_closed = self.mirror.is_closed(&node.settings());
-            if is_closed {
-                let reason = self.mirror.upload().closed_reason();
-                tracing::warn!("nothing is sent to {}: {reason}", redact::url(url));
-            }
-
-            // When these settings change, a new pass fetches the private events that were declined.
-            let privacy = |settings: &Settings| (settings.rules.has_rooms, settings.limits_readers());
-            let initial_privacy = privacy(&node.settings());
-
-            let (mirror, filters) = self.synchronisation(&node, keys.clone());
-            let mut mirror = mirror.reporting_to(self.status.clone());
-
-            let is_outdated = |settings: &Settings| {
-                settings.longest_retention() != longest
-                    || rule.is_active(settings) != hides_events
-                    || self.mirror.is_closed(settings) != is_closed
-            };
-
-            // The mirror never ends by itself. Each other branch drops it, and the loop builds a new one.
-            tokio::select! {
-                // The commit that makes the rule active must end the mirror before it sends that commit's events.
-                biased;
-                _ = node.wait_for(is_outdated) => {}
-                _ = node.wait_for(|settings| privacy(settings) != initial_privacy) => {}
-                () = self.wait_for_private_room(&node) => {}
-                () = self.wait_for_admission(&node) => {}
-                // The rule can also become active without a change of the settings.
-                _ = changes.wait_for(|()| rule.is_active(&node.settings())), if !hides_events => {}
-                never = Box::pin(mirror.follow(filters)) => match never {},
-            }
-        }
     }
 }

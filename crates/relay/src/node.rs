@@ -1,15 +1,12 @@
 //! One node of a relay: its stores, and the settings that it follows.
 //!
-//! Several processes can serve one relay from a shared store. Each is a *node*, and has an immutable snapshot of the
-//! settings. It builds the next snapshot aside and swaps it in whole, so a decision never sees half of a change.
+//! Each node has an immutable snapshot of the [`Settings`]. It builds the next snapshot aside and swaps it in whole, so
+//! a decision never sees half of a change.
 //!
-//! A snapshot combines the configuration (`Rules`), the changes that operators make at run time (`Stored`), and the
-//! members of groups. A *group* is a set of authors, whose members may come from contact lists.
-//!
-//! The relay's stored state is divided into *parts*, such as the settings and the rooms (NIP-29 groups). Each part
-//! knows how to load, check and copy itself. The *quarantine* holds removed events, such as those of a ban, until they
-//! are restored or deleted. A *write turn* is a transaction in which the caller reads, decides and writes while other
-//! writers wait.
+//! - `settings_stream.rs` follows the operators' changes, and `changes.rs` checks and stores new ones.
+//! - `extensions.rs` has the traits through which the core calls optional features, and `visibility.rs` what a reader
+//!   sees.
+//! - `transfer.rs` and `restore.rs` have what those features need for a copy and a restore.
 
 mod arrivals;
 mod changes;
@@ -20,6 +17,7 @@ pub(crate) mod journal;
 pub(crate) mod network;
 mod repeats;
 mod restore;
+mod settings_stream;
 mod tokens;
 mod transfer;
 mod versions;
@@ -42,12 +40,12 @@ use tokio::sync::{OnceCell, watch};
 
 pub(crate) use self::{
     arrivals::{Arrival, Arrivals, REMEMBERED},
-    changes::TOGETHER,
+    changes::CHANGES_PER_ACTION,
     draft::SettingsDraft,
     extensions::{
-        Copier, Extensions, FileFacts, Membership, Part, SettingsDiff, Vanished, Work, ends_membership,
+        Copier, Extensions, FileFacts, Membership, Part, PartFuture, SettingsDiff, Vanished, ends_membership,
     },
-    groups::Lists,
+    groups::ContactLists,
     restore::Restore,
     transfer::Transfer,
     visibility::{AdmissionError, Viewer, Visibility, VisibilityRule},
@@ -58,12 +56,12 @@ pub use self::{
     restore::{Carried, Holder, LaterGrants},
     versions::Version,
 };
-use self::{changes::StreamPosition, tokens::UsedTokens};
+use self::{settings_stream::StreamPosition, tokens::UsedTokens};
 use crate::{
     counters::Counters,
     error::Error,
     identity::{RELAY_KEY, Signer, stored_keys},
-    settings::{Rules, Settings, Stored},
+    settings::{Rules, Settings, StoredSettings},
 };
 
 /// The name of the stream that records all changes to the relay's settings.
@@ -76,11 +74,9 @@ pub struct Node {
     pub(crate) coordination: Store,
     pub(crate) clock: Clock,
     pub(crate) counters: Arc<Counters>,
-    /// The parts of the state, and the hooks by which rooms hide events and the relay publishes its members.
     pub(crate) extensions: Extensions,
     /// The latest stored events, in which the console looks for spam.
     pub(crate) arrivals: Arc<Arrivals>,
-    /// The current snapshot.
     settings: Arc<ArcSwap<Settings>>,
     /// The store keeps old versions by this rule for as long as the node exists.
     _version_rule: Arc<VersionRule>,
@@ -98,7 +94,7 @@ pub struct Node {
     tokens: Mutex<UsedTokens>,
     /// Signs with the relay's own key, which is loaded on first use.
     signer: OnceCell<Signer>,
-    /// The last answer of [`is_full`](Self::is_full).
+    /// The last result of [`is_full`](Self::is_full).
     was_full: AtomicBool,
 }
 
@@ -110,9 +106,7 @@ impl Node {
         mut settings: Settings,
         extensions: Extensions,
     ) -> Arc<Self> {
-        // Start without operators' changes. The *annex* is the state that the membership feature keeps within the
-        // settings, such as its invites.
-        settings.stored = Arc::new(Stored::new(extensions.membership.annex()));
+        settings.stored = Arc::new(StoredSettings::new(extensions.membership.annex()));
         let settings = Arc::new(ArcSwap::from_pointee(settings));
         let current = Arc::clone(&settings);
         let version_rule: Arc<VersionRule> = Arc::new(move |old| current.load().keeps_version(old));
@@ -176,15 +170,13 @@ impl Node {
     pub(crate) async fn own_signer(&self) -> Result<&Signer, esker_coord_runtime::Error> {
         let load = async || {
             let signer = Signer::load(&self.coordination, RELAY_KEY, self.clock.clone()).await?;
-            // Put the public key into the settings. That is a change only if they had none.
-            self.swap(|settings| settings.own_key.replace(signer.public_key()).is_none());
+            self.swap_settings(|settings| settings.own_key.replace(signer.public_key()).is_none());
             Ok(signer)
         };
         self.signer.get_or_try_init(load).await
     }
 
-    /// Loads the whole state without writing to the store.
-    pub(crate) async fn inspect(&self) -> Result<(), Error> {
+    pub(crate) async fn load_read_only(&self) -> Result<(), Error> {
         self.read_own_key().await?;
         self.refresh().await
     }
@@ -192,7 +184,7 @@ impl Node {
     /// Loads the relay's public key, but does not create one if the store has none.
     async fn read_own_key(&self) -> Result<(), esker_coord_runtime::Error> {
         if let Some(keys) = stored_keys(&self.coordination).await? {
-            self.swap(|settings| settings.own_key.replace(keys.public()).is_none());
+            self.swap_settings(|settings| settings.own_key.replace(keys.public()).is_none());
         }
         Ok(())
     }
@@ -225,7 +217,7 @@ impl Node {
         self.store.log().save_state(name.to_owned(), Some(blob)).await
     }
 
-    /// Returns `true` if the store has no space for new events, and remembers the answer for `was_full`.
+    /// Returns `true` if the store has no space for new events, and remembers the result for `was_full`.
     pub(crate) async fn is_full(&self) -> bool {
         let is_full = matches!(
             self.store.check_writable().await,
@@ -235,17 +227,17 @@ impl Node {
         is_full
     }
 
-    /// The last answer of [`is_full`](Self::is_full), for use within a write turn, where asking the store again could
+    /// The last result of [`is_full`](Self::is_full), for use within a write turn, where asking the store again could
     /// wait for that same turn.
     pub(crate) fn was_full(&self) -> bool {
         self.was_full.load(Relaxed)
     }
 
     /// Moves events from the quarantine back into the store, and returns how many the store took. It calls
-    /// `announce`, so the last call must have an empty list.
+    /// `announce_restoring`, so the last call must have an empty list.
     pub(crate) async fn restore(&self, ids: Vec<EventId>) -> Result<u64, Error> {
         let _restoring = self.restoring.lock().await;
-        self.announce(&ids).await?;
+        self.announce_restoring(&ids).await?;
         match self.store.quarantine().filter(|_| !ids.is_empty()) {
             Some(quarantine) => Ok(quarantine.release(ids, Destination::Store).await?),
             None => Ok(0),
@@ -254,7 +246,7 @@ impl Node {
 
     /// Tells the parts of the state that these events are about to be stored again, and are not new. A last call
     /// with an empty list tells them that no more events follow.
-    pub(crate) async fn announce(&self, ids: &[EventId]) -> Result<(), esker_events_api::Error> {
+    pub(crate) async fn announce_restoring(&self, ids: &[EventId]) -> Result<(), esker_events_api::Error> {
         for part in &self.extensions.parts {
             part.restoring(self, ids)
                 .await
@@ -302,7 +294,7 @@ impl Node {
     }
 
     /// Builds the next snapshot aside, and swaps it in if `build` returns `true` for a change. Returns what `build` returned.
-    pub(crate) fn swap(&self, build: impl FnOnce(&mut Settings) -> bool) -> bool {
+    pub(crate) fn swap_settings(&self, build: impl FnOnce(&mut Settings) -> bool) -> bool {
         let swapped = self.swapped.lock();
         let mut next = Settings::clone(&self.settings.load());
         let differs = build(&mut next);

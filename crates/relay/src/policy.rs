@@ -1,9 +1,8 @@
 //! Policies: rules that accept or refuse incoming events, in one ordered list with two stages, and rules for
 //! reading.
 //!
-//! The two stages lie before and after the signature check. A policy either decides at once, or returns a *lookup*:
-//! asynchronous work that the event waits for before the remaining policies are asked. A *signer* is a remote signer,
-//! whose short-lived messages have a rate limit of their own, like those of wallets.
+//! The two stages lie before and after the signature check. A policy either decides at once, or returns a lookup, which
+//! the event waits for before the remaining policies are asked.
 
 mod admission;
 mod demands;
@@ -27,7 +26,7 @@ use std::{
 use esker_db_api::BoxFuture;
 use esker_nostr::Event;
 
-pub(crate) use self::{admission::in_store as withdraws_stored, plugin::Source, rate::Senders};
+pub(crate) use self::{admission::in_store as withdraws_stored, plugin::EventSource, rate::Senders};
 use self::{
     admission::{Admission, waiver},
     privacy::HonouredPrivacy,
@@ -115,7 +114,7 @@ pub struct OfferedEvent<'a> {
     pub now: i64,
 }
 
-/// A policy's answer.
+/// The result of a policy's check.
 pub enum Answer {
     /// An immediate decision. It needs neither an allocation nor a task.
     Decided(Verdict),
@@ -165,10 +164,13 @@ impl Answer {
 
 /// Creates a policy from a function.
 pub fn from_fn(stage: Stage, check: impl Fn(&OfferedEvent<'_>) -> Answer + Send + Sync) -> impl Policy {
-    FromFn(stage, check)
+    FromFn { stage, check }
 }
 
-struct FromFn<F>(Stage, F);
+struct FromFn<F> {
+    stage: Stage,
+    check: F,
+}
 
 impl<F> fmt::Debug for FromFn<F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -178,11 +180,11 @@ impl<F> fmt::Debug for FromFn<F> {
 
 impl<F: Fn(&OfferedEvent<'_>) -> Answer + Send + Sync> Policy for FromFn<F> {
     fn stage(&self) -> Stage {
-        self.0
+        self.stage
     }
 
     fn check(&self, offered: &OfferedEvent<'_>) -> Answer {
-        self.1(offered)
+        (self.check)(offered)
     }
 }
 
@@ -203,14 +205,12 @@ pub(crate) enum PolicyProgress {
 pub(crate) struct Lookup {
     verdict: BoxFuture<'static, Verdict>,
     stage: Stage,
-    /// The index of the first policy that has not run yet.
-    next: usize,
+    next_policy: usize,
     /// True if the lookup must see the effects of the earlier events of its connection.
     pub(crate) reads_store: bool,
 }
 
 impl Lookup {
-    /// The stage of the policy that waits for it.
     pub(crate) fn stage(&self) -> Stage {
         self.stage
     }
@@ -278,7 +278,7 @@ impl Policies {
             if verdict != Verdict::Accept {
                 return verdict;
             }
-            match self.check_from(lookup.stage, lookup.next, &offered) {
+            match self.check_from(lookup.stage, lookup.next_policy, &offered) {
                 PolicyProgress::Decided(verdict) => return verdict,
                 PolicyProgress::Pending(next) => lookup = next,
             }
@@ -299,7 +299,7 @@ impl Policies {
             }
 
             // A panic must not unwind the verification thread, which is also checking the events of other clients.
-            let answer = catch_unwind(AssertUnwindSafe(|| policy.check(offered))).unwrap_or_else(|_| {
+            let result = catch_unwind(AssertUnwindSafe(|| policy.check(offered))).unwrap_or_else(|_| {
                 tracing::error!(?policy, "a policy panicked");
                 let reason =
                     PrefixedReason::error("the relay could not check this event against its policies");
@@ -308,7 +308,7 @@ impl Policies {
 
             // A refused request to delete or vanish is accepted after all if it would remove stored events. Finding
             // that out takes a lookup that reads the store (RELAY-36).
-            let (verdict, reads_store) = match answer {
+            let (verdict, reads_store) = match result {
                 Answer::Decided(Verdict::Accept) => continue,
                 Answer::Decided(refused) => match waiver(&self.node, offered.event, &refused) {
                     Some(verdict) => (verdict, true),
@@ -319,7 +319,7 @@ impl Policies {
             return PolicyProgress::Pending(Lookup {
                 verdict,
                 stage,
-                next: index + 1,
+                next_policy: index + 1,
                 reads_store,
             });
         }

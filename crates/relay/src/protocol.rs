@@ -43,20 +43,14 @@ pub(crate) enum Phase {
 
 /// What the connections of one relay share.
 pub(crate) struct Relay {
-    /// This running instance of the relay, with its event store, settings and counters.
     pub(crate) node: Arc<Node>,
     pub(crate) limits: Limits,
-    /// Delivers new events to the subscriptions that match them.
     pub(crate) dispatcher: Dispatcher,
-    /// Checks and stores incoming events.
     ingest: Ingest,
     #[cfg(feature = "media")]
     pub(crate) policies: Arc<Policies>,
-    /// Shares the store's readers fairly among the connections.
     pub(crate) query_permits: Arc<QueryPermits>,
-    /// The rules that accept, narrow or refuse the filters of each read request.
     read_policies: Vec<Arc<dyn ReadPolicy>>,
-    /// Collects the slow queries for a summary.
     pub(crate) slow_queries: SlowQueries,
     /// The current phase, which tasks await with `reached`.
     pub(crate) phase: watch::Sender<Phase>,
@@ -70,8 +64,7 @@ impl Relay {
     /// Starts the dispatcher, and the threads of `Ingest`, which verify incoming events. They use the store on the
     /// current runtime.
     ///
-    /// `handlers` also supplies the node. `memory` is the budget for all connections, which the relays of one process
-    /// share.
+    /// `memory` is the budget for all connections, which the relays of one process share.
     pub(crate) fn start(
         handlers: &Arc<Handlers>,
         policies: Arc<Policies>,
@@ -93,8 +86,7 @@ impl Relay {
             #[cfg(feature = "media")]
             policies: Arc::clone(&policies),
             ingest: Ingest::start(&limits, policies, handlers)?,
-            // `readers` is the number of queries that the store runs at once. With two permits for each reader, a
-            // reader finds its next query as soon as it is free.
+            // With two permits for each of the store's readers, a reader finds its next query as soon as it is free.
             query_permits: QueryPermits::new(2 * node.store.readers()),
             node,
             limits,

@@ -1,11 +1,6 @@
 //! The server: one port with one or more relays, from their start to the end of their drain.
 //!
-//! A `Site` is one relay with its HTTP routes and background services. Its `node` has the stores and the settings, and
-//! its `relay` serves the WebSocket protocol. The *settings* combine the configured `Rules` with the changes that
-//! operators have stored, such as bans.
-//!
-//! To *drain* is to shut down gracefully: connections answer what they have read, and then close. If several processes
-//! serve one relay, the *leader* is the one that does the background work which must run only once.
+//! To *drain* is to shut down gracefully: connections answer what they have read, and then close.
 
 mod builder;
 
@@ -140,7 +135,6 @@ impl Server {
         Box::pin(self.run_and_drain(shutdown))
     }
 
-    /// The body of `run`.
     async fn run_and_drain(self, shutdown: BoxFuture<'_, ()>) {
         let first = &self.sites[0].relay;
         let limit = ConnectionLimit::new(&first.limits, Arc::clone(&self.memory), self.counters());
@@ -160,7 +154,6 @@ impl Server {
         #[cfg(feature = "serve-tls")]
         drop(self.tls);
 
-        // Tell the connections to drain, and wait until all have closed.
         for site in &self.sites {
             site.relay.phase.send_replace(Phase::Draining);
         }
@@ -171,7 +164,6 @@ impl Server {
             tracing::warn!("some connections did not close in time and were dropped");
         }
 
-        // End the remaining connections and the relays' threads.
         for site in &self.sites {
             site.relay.end();
         }
@@ -191,14 +183,13 @@ impl Server {
         let services = self
             .sites
             .iter()
-            .map(|site| site.services.run(&site.node).instrument(span(site)));
-        // Each relay checks periodically that it can reach its store.
+            .map(|site| site.services.supervise_all(&site.node).instrument(span(site)));
         let watches = self
             .sites
             .iter()
-            .map(|site| store_watch::run(&site.relay, self.store_check_interval).instrument(span(site)));
+            .map(|site| store_watch::watch(&site.relay, self.store_check_interval).instrument(span(site)));
 
-        // `Hosts` selects the relay for each request by its host name. `Socket::Left` is a socket without TLS.
+        // `Socket::Left` is a socket without TLS.
         let first = &self.sites[0];
         let hosts = Arc::new(Hosts::new(&self.sites));
         let accepting = accept(
@@ -243,7 +234,7 @@ async fn load(site: &Site) {
         sleep(START_PAUSE).await;
     }
 
-    // The *epoch* identifies the store's change log. Read it now, so that the relay can report it during an outage too.
+    // Read the epoch now, so that the relay can report it during an outage too.
     http::pages::load_epoch(site).await;
 }
 

@@ -1,8 +1,4 @@
 //! Services: named tasks that run beside the connections, and start again when they fail (RELAY-43).
-//!
-//! A *node* is one running instance of the relay. Several nodes may share a store, and elect one *leader*. Some
-//! services run on every node, and the others only on the leader. The *console* is the operators' web
-//! interface.
 
 pub(crate) mod activity;
 pub(crate) mod arrivals;
@@ -33,8 +29,7 @@ use self::{
 };
 use crate::node::Node;
 
-/// The pause after the first failure, and the longest one.
-const PAUSE: Duration = Duration::from_millis(500);
+const SHORTEST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(15);
 
 /// The time for which the status of a service names its last failure.
@@ -53,20 +48,19 @@ type ServiceWork = dyn Fn(Arc<Node>) -> BoxFuture<'static, Result<(), ServiceErr
 pub struct Service {
     pub(crate) name: String,
     is_for_leader: bool,
-    /// True if operators can restart it.
     is_restartable: bool,
     work: Box<ServiceWork>,
     /// Work that each node finishes before it serves clients.
     preparation: Option<Box<ServiceWork>>,
     /// Returns the health and the text of the running service.
     detail: Option<Box<dyn Fn() -> (Health, String) + Send + Sync>>,
-    state: Mutex<RunState>,
+    state: Mutex<ServiceState>,
     /// The time and the message of the last failure.
     failure: Mutex<Option<(Instant, String)>>,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum RunState {
+enum ServiceState {
     /// The service has not started, or was stopped, for example because this node is not the leader.
     Waiting,
     Running,
@@ -91,7 +85,7 @@ impl Service {
             work: Box::new(move |node| Box::pin(work(node))),
             preparation: None,
             detail: None,
-            state: Mutex::new(RunState::Waiting),
+            state: Mutex::new(ServiceState::Waiting),
             failure: Mutex::default(),
         }
     }
@@ -150,13 +144,13 @@ impl Service {
             .map(|(_, error)| error);
 
         let (health, text) = match (state, failure) {
-            (RunState::Waiting, _) => (Health::Elsewhere, String::new()),
-            (RunState::Finished, _) => (Health::Finished, String::new()),
-            (RunState::Failed, error) => (
+            (ServiceState::Waiting, _) => (Health::Elsewhere, String::new()),
+            (ServiceState::Finished, _) => (Health::Finished, String::new()),
+            (ServiceState::Failed, error) => (
                 Health::Failing,
                 format!("failed, and starts again: {}", error.unwrap_or_default()),
             ),
-            (RunState::Running, error) => match (self.detail.as_ref().map(|detail| detail()), error) {
+            (ServiceState::Running, error) => match (self.detail.as_ref().map(|detail| detail()), error) {
                 (Some((Health::Working, text)), Some(error)) => (
                     Health::Unsteady,
                     format!("{text}; restarted after a failure: {error}"),
@@ -177,9 +171,9 @@ impl Service {
     /// Runs the service, and restarts it after each failure. It never returns.
     async fn supervise(self: Arc<Self>, node: Arc<Node>) {
         let _stopped = StopGuard(&self);
-        let mut backoff = Backoff::new(PAUSE, LONGEST_PAUSE);
+        let mut backoff = Backoff::new(SHORTEST_PAUSE, LONGEST_PAUSE);
         loop {
-            *self.state.lock() = RunState::Running;
+            *self.state.lock() = ServiceState::Running;
             let began = Instant::now();
             let work = AssertUnwindSafe(async { (self.work)(Arc::clone(&node)).await });
             let ended = tokio::select! {
@@ -194,7 +188,7 @@ impl Service {
 
             tracing::warn!(service = self.name, error, "a service failed; starting it again");
             *self.failure.lock() = Some((Instant::now(), error));
-            *self.state.lock() = RunState::Failed;
+            *self.state.lock() = ServiceState::Failed;
             // A service that has run for a while starts again with a short pause.
             if began.elapsed() > LONGEST_PAUSE {
                 backoff.reset();
@@ -202,7 +196,7 @@ impl Service {
             sleep(backoff.pause()).await;
         }
 
-        *self.state.lock() = RunState::Finished;
+        *self.state.lock() = ServiceState::Finished;
         pending::<()>().await;
     }
 }
@@ -220,7 +214,7 @@ struct StopGuard<'s>(&'s Service);
 
 impl Drop for StopGuard<'_> {
     fn drop(&mut self) {
-        *self.0.state.lock() = RunState::Waiting;
+        *self.0.state.lock() = ServiceState::Waiting;
     }
 }
 
@@ -248,25 +242,23 @@ impl Services {
     }
 
     /// Runs all services, and never returns. Each is a task, which ends when this future is dropped.
-    pub(crate) async fn run(&self, node: &Arc<Node>) {
-        // Starts either the leader's services or those of every node. Dropping the returned set aborts them.
-        let start = |for_leader| {
+    pub(crate) async fn supervise_all(&self, node: &Arc<Node>) {
+        let spawn_services = |is_for_leader| {
             let mut tasks = JoinSet::new();
             for service in self
                 .list
                 .iter()
-                .filter(|service| service.is_for_leader == for_leader)
+                .filter(|service| service.is_for_leader == is_for_leader)
             {
                 tasks.spawn(Arc::clone(service).supervise(Arc::clone(node)).in_current_span());
             }
             tasks
         };
 
-        // The services of every node start at once. The leader's run whenever this node leads, and meanwhile
-        // `share_statuses` keeps saving their statuses for the other nodes.
-        let _tasks = start(false);
+        // Dropping a set of tasks aborts them.
+        let _on_every_node = spawn_services(false);
         let lead = async || {
-            let _tasks = start(true);
+            let _on_leader = spawn_services(true);
             self.share_statuses(node).await;
         };
         self.leadership.lead(|| Box::pin(lead())).await;
@@ -275,6 +267,5 @@ impl Services {
 
 /// The service that applies the changes that operators make on other nodes.
 pub(crate) fn settings() -> Service {
-    // `follow_changes` returns only on an error. Its `Ok` type is `Infallible`, so the match has no arms.
     Service::on_every_node("settings", async |node| match node.follow_changes().await? {})
 }

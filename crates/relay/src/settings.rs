@@ -23,6 +23,7 @@ mod inherited;
 mod membership;
 mod methods;
 mod network;
+mod quarantine;
 mod reading;
 mod record;
 mod retention;
@@ -46,13 +47,14 @@ pub(crate) use self::{
     inherited::ReadLimits,
     methods::{Call, METHODS},
     network::{KeyTail, Network, Networks, OWNERS_MAX, tail},
+    quarantine::CaseState,
     reading::{Access, may_gain_by_auth},
     record::{Cause, MemberRecord, Record},
-    retention::{DAY, Hold, RetentionDecision, is_lasting, is_withdrawal},
+    retention::{DAY, RetentionDecision, is_lasting, is_withdrawal},
     rights::Action,
-    stored::{Annex, Stored, Target},
+    stored::{Annex, StoredSettings, Target},
     words::shown_text,
-    writing::{Write, tagged},
+    writing::{WriteRequest, tagged},
 };
 pub use self::{
     change::{Change, Operator, Subject, Value, author, event},
@@ -67,7 +69,7 @@ use crate::{limits::Limits, url::OwnUrls};
 /// The settings that hold until the relay stops.
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
-pub(crate) struct Fixed {
+pub(crate) struct FixedSettings {
     /// True in a running relay. False in a command-line tool, whose configuration may not be the relay's.
     pub(crate) is_serving: bool,
     pub(crate) limits: Limits,
@@ -96,7 +98,7 @@ pub struct Setup {
 /// Everything that a decision depends on, at one moment. Clones share their parts.
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
-    pub(crate) fixed: Arc<Fixed>,
+    pub(crate) fixed: Arc<FixedSettings>,
     /// The configuration, with the recorded limits that it omits.
     pub(crate) rules: Arc<Rules>,
     /// The configuration as it was given.
@@ -104,7 +106,7 @@ pub(crate) struct Settings {
     /// The limits of the store's record, or of the configuration before a reload.
     recorded: Arc<ReadLimits>,
     /// The operators' changes, which override the configuration.
-    pub(crate) stored: Arc<Stored>,
+    pub(crate) stored: Arc<StoredSettings>,
     /// For each configured group of authors, the members that it has through follow lists (NIP-02). An entry is `None`
     /// until those members are known.
     followed: Vec<Option<Arc<Followed>>>,
@@ -118,7 +120,7 @@ pub(crate) struct Settings {
 
 impl Settings {
     /// The settings of a configuration, before anything is read from the store.
-    pub(crate) fn new(fixed: Fixed, rules: Rules) -> Self {
+    pub(crate) fn new(fixed: FixedSettings, rules: Rules) -> Self {
         let mut settings = Self {
             fixed: Arc::new(fixed),
             rules: Arc::default(),

@@ -6,15 +6,8 @@
 //! - `copy.rs` copies a relay into another store.
 //! - `restore.rs` repeats in a restored backup the bans and removals that were made after it. It also adds the
 //!   missing events from another copy of the store, which is called a merge.
-//! - `vanish.rs` lets the parts forget a user who has asked to have all their events deleted (NIP-62).
+//! - `vanish.rs` lets the parts forget a key that has asked to vanish.
 //! - `rotation.rs` replaces the relay's key.
-//!
-//! A part is stored in named *items*, such as secrets, locks and *blobs*, which are small values in the event
-//! store. `owns` says which items are the part's. Its `Copier` runs before each page of events that a copy
-//! transfers, and again after the last one. The copier gets a `Transfer`, which has the `source` and the `target`.
-//!
-//! Several processes may serve one store. The *leader* is the one that holds a lock, and it runs the background tasks
-//! (*services*) that only one process may run.
 
 mod access;
 mod copy;
@@ -49,7 +42,7 @@ pub(crate) use self::{
 use crate::{
     finding::{Finding, Level},
     identity::{RELAY_KEY, SESSION_KEY, stored_secret},
-    node::{Copier, Item, Node, Part, Transfer, Vanished, Work, network},
+    node::{Copier, Item, Node, Part, PartFuture, Transfer, Vanished, network},
     services::{
         Service, leader,
         retention::{AppliedSettings, Timeline},
@@ -88,7 +81,7 @@ struct KeyCopier {
 }
 
 impl Copier for KeyCopier {
-    fn before_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
+    fn before_events<'t>(&'t mut self, transfer: &'t Transfer) -> PartFuture<'t> {
         Box::pin(async move {
             if std::mem::replace(&mut self.is_done, true) {
                 return Ok(());
@@ -135,7 +128,7 @@ impl Part for FollowLists {
         None
     }
 
-    fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> Work<'n> {
+    fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> PartFuture<'n> {
         Box::pin(async {
             Ok(node
                 .forget_follow_lists(|author| vanished.contains_key(&author))
@@ -144,11 +137,8 @@ impl Part for FollowLists {
     }
 }
 
-/// The history that retention, the removal of old events, depends on: when the relay has run (`Timeline`), and with
-/// which settings (`AppliedSettings`).
-///
-/// Retention uses it to notice a removal that normal ageing does not explain. A setting or the clock may then be wrong,
-/// so those events are kept restorable.
+/// When the relay has run ([`Timeline`]), and with which settings ([`AppliedSettings`]). Retention needs both to
+/// recognise sudden removals.
 pub(crate) struct RetentionState;
 
 impl Part for RetentionState {
@@ -160,7 +150,7 @@ impl Part for RetentionState {
         Some(Box::new(Self))
     }
 
-    fn findings<'n>(&'n self, node: &'n Node) -> Work<'n, Vec<Finding>> {
+    fn findings<'n>(&'n self, node: &'n Node) -> PartFuture<'n, Vec<Finding>> {
         let found = "strangers' events are refused, because the members' events and messages fill `events.kept_bytes`";
         let finding = node.settings().has_no_room_for_strangers().then(|| {
             let remedy =
@@ -172,12 +162,11 @@ impl Part for RetentionState {
 }
 
 impl Copier for RetentionState {
-    fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
+    fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> PartFuture<'t> {
         Box::pin(async move {
             transfer.copy_blob(Timeline::BLOB).await?;
 
-            // `cut.offset` is the position in the change log up to which the store's size limit has removed events.
-            // The same events have other positions in the copy, so it must be translated.
+            // The same events have other offsets in the copy, so the offset of the last cut must be translated.
             if let Some(mut applied) = transfer
                 .source
                 .blob::<AppliedSettings>(AppliedSettings::BLOB)

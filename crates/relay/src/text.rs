@@ -58,7 +58,7 @@ fn is_unspaced(letter: char) -> bool {
     )
 }
 
-/// Kinds in order, with each run of three or more as a range: `0, 1, 10000-19999`.
+/// Kinds in order, with three or more consecutive ones as a range: `0, 1, 10000-19999`.
 pub(crate) fn kinds(kinds: &[u16]) -> String {
     let run = |run: &[u16]| match run {
         [first, _, .., last] => format!("{first}-{last}"),

@@ -6,14 +6,9 @@
 //!   and decides when.
 //! - `rate_limits.rs` counts what the authority limits, and `failure.rs` explains why an order has failed.
 //!
-//! With ACME, the relay *orders* a certificate, and proves that it controls its host by answering a *challenge*. A
-//! *node* is one process of the relay. Of the nodes that share a store, only the *leader* orders. It saves the
-//! challenge and the certificate in a `CertificateEntry`, from which every node reads them.
-//!
-//! This file has `Identity`, which holds a node's current certificate and replaces it when a new one appears. A
-//! *service* is a background task of the relay. A *fault* of a certificate is a reason why clients would refuse it: it
-//! names another host, is not valid yet, or has expired. A *remedy* is the advice that the health report gives the
-//! operator.
+//! Only the leader orders. It saves the challenge and the certificate in a [`CertificateEntry`], from which every node
+//! reads them. This file has [`Identity`], which holds a node's current certificate, replaces it when a new one
+//! appears, and reports on its health.
 
 mod certificate;
 mod failure;
@@ -131,25 +126,25 @@ impl Identity {
     /// Returns the services that the relay must run. One runs on every node, and loads new certificates. With an
     /// authority, a second one runs on the leader, and orders them.
     pub fn services(self: &Arc<Self>) -> Vec<Service> {
-        // One `Arc` for each closure: `first` for the initial load before the node serves clients (`prepared`),
-        // `following` for the periodic check, and `shown` for the text that the console shows (`status`).
-        let [first, following, shown] = [(); 3].map(|()| Arc::clone(self));
-        let follow = Service::on_every_node(CHECK, move |node| Arc::clone(&following).follow(node))
+        let for_first_load = Arc::clone(self);
+        let for_updates = Arc::clone(self);
+        let for_status = Arc::clone(self);
+        let follow = Service::on_every_node(CHECK, move |node| Arc::clone(&for_updates).follow(node))
             .prepared(move |node| {
-                let identity = Arc::clone(&first);
+                let identity = Arc::clone(&for_first_load);
                 async move {
                     let node = identity.node.get_or_init(|| node);
                     identity.request_retry(node).await;
                     identity.update(node).await
                 }
             })
-            .status(move || shown.check().found);
+            .status(move || for_status.check().found);
 
         let mut services = vec![follow];
         if let CertificateSource::Authority(authority) = self.source.clone() {
             let identity = Arc::clone(self);
             services.push(Service::on_leader("certificate orders", move |node| {
-                ordering::run(node, Arc::clone(&identity), authority.clone())
+                ordering::keep_valid(node, Arc::clone(&identity), authority.clone())
             }));
         }
         services
@@ -170,8 +165,7 @@ impl Identity {
         let CertificateSource::Authority(authority) = &self.source else {
             return;
         };
-        match CertificateEntry::request_retry(node, &self.key(authority)).await {
-            // No order is outstanding. Otherwise, the number is the seconds until the next attempt.
+        match CertificateEntry::request_retry(node, &self.entry_name(authority)).await {
             Ok(None) => {}
             Ok(Some(0)) => tracing::info!("retrying the order of a certificate now"),
             Ok(Some(wait)) => tracing::info!(
@@ -190,7 +184,6 @@ impl Identity {
             .unwrap_or_default()
             .map(|error| Diagnosis { error, remedy: None });
 
-        // Log a failure only if it differs from the previous one.
         let before = std::mem::replace(&mut *self.failure.lock(), failure.clone());
         if let Some(Diagnosis { error, .. }) = failure.filter(|failure| before.as_ref() != Some(failure)) {
             tracing::error!(
@@ -200,7 +193,6 @@ impl Identity {
         }
     }
 
-    /// Reads and installs the certificate's files. It does nothing if the source is an authority.
     fn read_files(&self) -> Result<(), String> {
         let CertificateSource::Files { certificate, key } = &self.source else {
             return Ok(());
@@ -226,8 +218,8 @@ impl Identity {
         })
     }
 
-    /// Serves the certificate and the private key in `pem` from now on. It fails if the new certificate has a fault and
-    /// the present one has none. Open connections are not affected.
+    /// Serves the certificate and the private key in `pem` from now on. It fails if the new certificate has a
+    /// [fault](Certificate::fault) and the present one has none. Open connections are not affected.
     fn install(&self, pem: &str) -> Result<(), String> {
         let current = self.current.load_full();
         let host = self.url.host();
@@ -260,7 +252,7 @@ impl Identity {
             self.reload_files().await;
             return Ok(());
         };
-        let entry = CertificateEntry::load(node, &self.key(authority)).await?;
+        let entry = CertificateEntry::load(node, &self.entry_name(authority)).await?;
         let unusable = entry.pem.as_ref().and_then(|pem| self.install(pem).err());
         let unusable = unusable.map(|error| Diagnosis { error, remedy: None });
         *self.failure.lock() = self.diagnose(&entry, authority).or(unusable);
@@ -305,7 +297,7 @@ impl Identity {
 
     /// Returns the name under which the `CertificateEntry` is stored. It includes the authority, so one authority's
     /// certificate is never served for another.
-    fn key(&self, authority: &Authority) -> String {
+    fn entry_name(&self, authority: &Authority) -> String {
         format!("{} {}", authority.directory, self.url.host())
     }
 
@@ -314,7 +306,7 @@ impl Identity {
         let CertificateSource::Authority(authority) = &self.source else {
             return None;
         };
-        CertificateEntry::load(self.node.get()?, &self.key(authority))
+        CertificateEntry::load(self.node.get()?, &self.entry_name(authority))
             .await
             .ok()?
             .challenge
@@ -333,7 +325,7 @@ impl Identity {
             None => (Level::Problem, "there is none".to_owned()),
             Some(current) => match current.fault(&host, now) {
                 Some(fault) => (Level::Problem, fault),
-                None => rate_expiry(current.not_before, current.not_after, now, failure.is_some()),
+                None => expiry_level(current.not_before, current.not_after, now, failure.is_some()),
             },
         };
 
@@ -363,7 +355,7 @@ impl Identity {
 
 /// Returns the health level and the description of a valid certificate. The level is a warning if the last attempt to
 /// renew it `has_failed`, or if the renewal is overdue: less than a sixth of its life and less than two weeks remain.
-fn rate_expiry(not_before: i64, not_after: i64, now: i64, has_failed: bool) -> (Level, String) {
+fn expiry_level(not_before: i64, not_after: i64, now: i64, has_failed: bool) -> (Level, String) {
     let left = not_after - now;
     let is_overdue = left < ((not_after - not_before) / 6).min(14 * 86_400);
     let level = if is_overdue || has_failed {
@@ -415,7 +407,7 @@ mod tests {
                 .update(identity.node.get_or_init(|| Arc::clone(&node)))
                 .await
                 .unwrap();
-            let following = tokio::spawn(Arc::clone(&identity).follow(Arc::clone(&node)));
+            let for_updates = tokio::spawn(Arc::clone(&identity).follow(Arc::clone(&node)));
             // Each renewal comes just after the node has looked for one.
             sleep(Duration::from_millis(100)).await;
             for expiry in [first_expiry + 1, first_expiry + 2] {
@@ -425,7 +417,7 @@ mod tests {
                 sleep(Duration::from_millis(200)).await;
                 assert_eq!(served_expiry(), expiry, "after {interval} s");
             }
-            following.abort();
+            for_updates.abort();
         }
     }
 
@@ -454,7 +446,7 @@ mod tests {
     #[test]
     fn relay_135_a_certificate_needs_attention_when_its_renewal_is_overdue() {
         let level = |days: i64, left: i64, has_failed| {
-            rate_expiry(0, days * 86_400, days * 86_400 - left, has_failed).0
+            expiry_level(0, days * 86_400, days * 86_400 - left, has_failed).0
         };
         assert_eq!(
             [86_400, 86_399, 0].map(|left| level(6, left, false)),

@@ -147,12 +147,11 @@ impl OwnUrls {
         matches!(self.subpath(path), Some("" | "/"))
     }
 
-    /// Checks that `named`, the `relay` tag of an `AUTH` event, means this relay (NIP-42). Without this check,
-    /// another relay could forward this relay's challenge to its own clients, and authenticate with their
-    /// answers.
+    /// Checks that the `relay` tag of an `AUTH` event means this relay (NIP-42). Without this check, another relay
+    /// could forward this relay's challenge to its own clients, and authenticate with their answers.
     ///
     /// A loopback URL is accepted only if `is_local`, which says that the client is on the relay's machine.
-    pub(crate) fn check_relay(&self, named: &str, is_local: bool) -> Result<(), PrefixedReason> {
+    pub(crate) fn check_relay(&self, claimed_url: &str, is_local: bool) -> Result<(), PrefixedReason> {
         let is_own = |url: Url| {
             is_local && url.is_loopback()
                 || self
@@ -160,26 +159,31 @@ impl OwnUrls {
                     .any(|own| own.has_server_of(&url) && own.path() == url.path())
         };
 
-        match Url::websocket(named).is_some_and(is_own) {
+        match Url::websocket(claimed_url).is_some_and(is_own) {
             true => Ok(()),
             false if self.is_empty() => Err(PrefixedReason::error(UNKNOWN)),
             false => Err(PrefixedReason::invalid(format!(
-                "the `relay` tag is `{named}`, which is not this relay"
+                "the `relay` tag is `{claimed_url}`, which is not this relay"
             ))),
         }
     }
 
-    /// Checks that `named`, the `u` tag of a signed HTTP request, means this `path` of the relay (NIP-98).
+    /// Checks that the `u` tag of a signed HTTP request means this `path` of the relay (NIP-98).
     ///
     /// `local_host` is the request's `Host` header if the client is on the relay's machine. A loopback URL must
     /// then have that header's port, because a program on another port could have asked for the signature.
-    pub(crate) fn check_page(&self, named: &str, path: &str, local_host: Option<&str>) -> Result<(), String> {
+    pub(crate) fn check_page(
+        &self,
+        claimed_url: &str,
+        path: &str,
+        local_host: Option<&str>,
+    ) -> Result<(), String> {
         let wrong = || {
             Err(format!(
-                "the `u` tag is `{named}`, which is not the URL of this request"
+                "the `u` tag is `{claimed_url}`, which is not the URL of this request"
             ))
         };
-        let Some(url) = Url::parse(named) else {
+        let Some(url) = Url::parse(claimed_url) else {
             return wrong();
         };
 

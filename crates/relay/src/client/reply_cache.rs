@@ -1,16 +1,14 @@
 //! One connection's cache of the replies of read plugins (RELAY-31).
 //!
-//! A *read plugin* is an external program that accepts, refuses or narrows a client's filters, and replies with one
-//! line. The client chooses the size of its filters, and a reply that narrows them is about as large. To bound
-//! memory, the cache keeps only a hash of each request, and is emptied when it is full. The connection counts the
-//! cache against the relay's memory budget (RELAY-18).
+//! The client chooses the size of its filters, and a reply that narrows them is about as large. To bound memory, the
+//! cache keeps only a hash of each request, and is emptied when it is full. The connection counts the cache against the
+//! relay's memory budget (RELAY-18).
 
 use std::collections::HashMap;
 
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
-/// The most replies that are cached.
 const REPLIES_MAX: usize = 100;
 
 /// The most bytes that all cached replies use together. A single larger reply is cached alone.

@@ -1,11 +1,4 @@
 //! The reasons why a command on a relay's state fails.
-//!
-//! A *room* is what NIP-29 calls a group. A command can *adopt* stored events by making a room for them, or move a
-//! group in from another relay. A reply is *held*, so that only its author can read it, while its parent is missing
-//! and may belong to a private room.
-//!
-//! A *restore* replaces the *previous* store by a backup. A *merge* brings in the events of another store. The
-//! *relay key* signs the relay's own events, and so tells whether two stores belong to the same relay.
 
 use std::net::SocketAddr;
 

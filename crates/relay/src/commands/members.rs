@@ -1,8 +1,4 @@
 //! Members and invites, as the commands of the program `esker` see and change them.
-//!
-//! A *member* is a key that the relay allows by name, and an *invite* is a code with which keys become members.
-//! `Administration` is a command's access to the relay's stores, through a node that serves no clients. Commands
-//! act as `Operator::Local`, who has every permission.
 
 use esker_nostr::PublicKey;
 
@@ -34,7 +30,7 @@ impl Administration {
 
     /// All invites.
     pub fn invites(&self) -> Vec<Invite> {
-        Invites(&self.node.settings())
+        Invites::new(&self.node.settings())
             .of(Operator::Local)
             .cloned()
             .collect()
@@ -42,13 +38,12 @@ impl Administration {
 
     /// Says why nobody can use an invite now. Returns `None` if it can be used.
     pub fn lapse_of(&self, invite: &Invite, now: i64) -> Option<&'static str> {
-        Invites(&self.node.settings()).lapse_of(invite, now)
+        Invites::new(&self.node.settings()).lapse_of(invite, now)
     }
 
     /// Applies `change`, a change of the relay's settings that makes its `entry` a member, and ends that membership
     /// after `seconds`. Returns the change's number.
     pub async fn allow_for(&self, change: Change, seconds: i64) -> Result<i64, ChangeError> {
-        // The record of the membership's end commits together with the change.
         let until =
             |change: &Change, now: i64| vec![Record::until(&change.entry, now.saturating_add(seconds))];
         self.node.change_with(Operator::Local, change, until).await

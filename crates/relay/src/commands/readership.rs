@@ -69,14 +69,14 @@ impl Readership {
     ) -> Self {
         let node = |coordination| super::node(Arc::clone(events), coordination, setup.clone());
         if let Some(node) = coordination.map(node)
-            && node.inspect().await.is_ok()
+            && node.load_read_only().await.is_ok()
         {
             let doubts_rooms = node.part::<Rooms>().is_doubtful();
             return Self::new(node, doubts_rooms);
         }
 
         let node = node(Store::new(MemoryEngine::open(Options::default())));
-        let doubts_rooms = node.inspect().await.is_err() || may_have_rooms;
+        let doubts_rooms = node.load_read_only().await.is_err() || may_have_rooms;
         state::inherit_last_access(&node).await;
         Self::new(node, doubts_rooms)
     }
@@ -186,7 +186,7 @@ impl Readership {
         let ids = rooms_of(event).chain(privacy.room.as_deref());
         let mut rooms = ids.filter_map(|id| self.node.part::<Rooms>().get(id));
         rooms
-            .any(|room| room.erased.contains(&event.id()))
+            .any(|room| room.deleted_events.contains(&event.id()))
             .then_some("blocked: a moderator has deleted this event")
     }
 

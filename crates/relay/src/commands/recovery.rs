@@ -1,14 +1,7 @@
 //! The relay's part of the commands that restore a backup, merge two stores, and replace the relay's key.
 //!
-//! A *restore* replaces the *previous* store by an older backup, and then *carries over* the later restrictions,
-//! such as bans. A *merge* brings in the events of another store. *Grants* are memberships and roles; they are
-//! carried over only with `takes_grants`.
-//!
-//! The relay signs its own events, such as lists of members, with the *relay key*, and remembers its former keys. Two
-//! stores belong to the same relay if they share any of these keys.
-//!
-//! A `Node` is a relay's state, loaded from its stores into memory. The functions here open nodes and check that they
-//! belong together, and the module `state` does the work.
+//! Two stores belong to the same relay if they share any present or former relay key. The functions here open nodes and
+//! check that they belong together, and the module `state` does the work.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -45,14 +38,13 @@ impl Relay {
     async fn node(&self) -> Result<Arc<Node>, CommandError> {
         let Self(events, coordination, setup) = self.clone();
         let node = super::node(events, coordination, setup);
-        node.inspect().await?;
+        node.load_read_only().await?;
         Ok(node)
     }
 
     /// Gives the relay the key with this secret, unless its state is damaged. Returns a node that has the new key.
     async fn change_key(&self, node: &Node, secret: Vec<u8>) -> Result<Arc<Node>, CommandError> {
-        // `extensions.parts` lists all parts of the relay's state, such as the members and the rooms. Each is checked
-        // without a repair (`false`). A problem in derived data, such as a signed list, does not prevent the change.
+        // A problem in derived data, such as a signed list, does not prevent the change.
         for part in &node.extensions.parts {
             let problems = part.check(node, false).await?;
             if let Some(problem) = problems.into_iter().find(|problem| !problem.is_derived) {
@@ -84,7 +76,7 @@ fn keys(node: &Node) -> HashSet<PublicKey> {
 /// Makes a store's counters *jump* far ahead, after another tool has restored the store from a backup.
 ///
 /// The restore has set them back, so the store would otherwise hand out values such as stream offsets and the fencing
-/// tokens of locks a second time. It does nothing if the store's engine (its backend) offers no access to its tables.
+/// tokens of locks a second time. It does nothing if the store's engine offers no access to its tables.
 pub async fn jump(store: &Store) -> Result<(), Error> {
     match engine(store).tables() {
         Some(tables) => tables.jump().await,
@@ -101,7 +93,6 @@ pub async fn carry_over(
     restored: &Relay,
     takes_grants: bool,
 ) -> Result<Carried, CommandError> {
-    // `node` is the restored store's node, and `earlier` is the previous store's.
     let mut node = restored.node().await?;
     let Ok(earlier) = previous.node().await else {
         // The previous store's state cannot be read, so only its deletion requests and requests to vanish are repeated.
@@ -116,8 +107,7 @@ pub async fn carry_over(
     }
 
     // If the key was replaced after the backup, the restored store must not sign with the former one again. It then
-    // gets the previous store's key. `secret` is `Some` only in that case.
-    // `snapshot()` and `settings()` both return a node's settings, but only a snapshot may be kept across an await.
+    // gets the previous store's key.
     let settings = earlier.snapshot();
     let restored_key = node.settings().own_key;
     let is_rotated = restored_key.is_some_and(|key| settings.stored.former_keys.contains(&key))
@@ -131,7 +121,6 @@ pub async fn carry_over(
 
     // `true`: the previous store's state is readable.
     let mut carried = state::carry_over(earlier, node, true, takes_grants).await?;
-    // Add the new key to the report, as a label and a count.
     carried.kept.extend(secret.map(|_| ("new relay key", 1)));
     Ok(carried)
 }
@@ -155,8 +144,7 @@ pub async fn merge(source: &Relay, relay: &Relay, takes_grants: bool) -> Result<
         takes_grants,
     ))
     .await?;
-    // A deleted room (NIP-29 group) stays hidden after a merge. If the target has one whose deletion can still be
-    // undone, the report tells the operator how. `part::<Rooms>()` is the rooms' part of the node's state.
+    // A deleted room stays hidden after a merge, so the report tells the operator how to bring it back.
     merged.has_undoable_rooms = !target.part::<Rooms>().undoable().is_empty();
     Ok(merged)
 }
@@ -168,15 +156,12 @@ pub async fn merge(source: &Relay, relay: &Relay, takes_grants: bool) -> Result<
 /// are configured again, or until `accept_access` is called.
 pub async fn finish_restore(restored: &Relay) -> Result<Vec<AccessRule>, CommandError> {
     let node = restored.node().await?;
-    // The timeline records when the relay ran. This marks the time since the backup as lost to a restore.
     Timeline::note_restore(&node).await?;
 
-    // Mark the recorded access rules as a backup's, so that the relay does not overwrite them with more open ones. The
-    // same call returns those that the configuration lacks.
+    // Without this mark, the relay would overwrite the backup's access rules with more open ones.
     let missing = state::mark_access_restored(&node).await?;
 
-    // Sign the lists of members and rooms again. `true` says that the store went back in time. Clients may then hold
-    // later versions of the rooms' lists, so those lists get a new `created_at` in order to replace them.
+    // The store went back in time, so clients may hold later versions of the rooms' lists, which must be replaced.
     state::republish(&node, true).await?;
     Ok(missing)
 }

@@ -1,10 +1,4 @@
 //! Held replies, as the commands of the program `esker` see and change them (RELAY-157).
-//!
-//! A reply is *held* while its parent is missing and may belong to a private room. Only its author can read it.
-//!
-//! A *room* is what NIP-29 calls a group. `Administration` is a command's access to the relay's stores, through a
-//! node that serves no clients. To *settle* is to move each held reply whose parent has arrived to that parent's
-//! room, or to make it public if the parent is.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +7,6 @@ use esker_nostr::{Event, EventFields as _, EventId, Filter};
 
 use super::{Administration, CommandError};
 
-/// The most replies that one commit releases or deletes.
 const REPLIES_PER_COMMIT: usize = 250;
 
 impl Administration {
@@ -24,7 +17,7 @@ impl Administration {
 
     /// Makes these held replies public, or with `None` all of them, and returns their number.
     ///
-    /// Replies that were held only because they answer these become public too.
+    /// Replies that were held only because these are their parents become public too.
     pub async fn release_replies(&self, ids: Option<&[EventId]>) -> Result<u64, CommandError> {
         let store = &*self.node.store;
         let chosen = self.choose_replies(ids).await?;

@@ -1,12 +1,10 @@
 //! The lists that the relay signs, and their comparison with the stored versions (RELAY-57).
 //!
-//! A *list* is a replaceable or addressable event in which the relay describes its members or a room. Clients
-//! accept a new version only if it has a later date, so a burst of changes dates a list ahead of the clock.
-//! Once a list is [`AHEAD`] seconds ahead, further versions keep its date and are marked as [`PROVISIONAL`].
+//! Clients accept a new version of a list only if it has a later date, so a burst of changes dates a list ahead of the
+//! clock. Once a list is [`AHEAD`] seconds ahead, further versions keep its date and are marked as [`PROVISIONAL`].
 //! `provisional_lists.rs` signs them again when the clock has caught up.
 //!
-//! The lists are derived from the relay's state, so a wrong one can be signed again. A *room* is what NIP-29 calls
-//! a group. A *turn* (write turn) is a transaction during which all other writers wait. Dropping it rolls it back.
+//! The lists are derived from the relay's state, so a wrong one can be signed again.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -166,9 +164,7 @@ pub(super) fn problems(lists: Vec<(u16, String)>, is_repaired: bool) -> Vec<Prob
     lists.into_iter().map(problem).collect()
 }
 
-/// Deletes the relay's own notices about some keys. A notice announces that a key was added or removed.
-///
-/// `kinds` are the kinds of those two notices.
+/// Deletes the relay's own notices, which have these `kinds`, about some keys.
 pub(super) async fn delete_notices(
     node: &Node,
     kinds: [u16; 2],

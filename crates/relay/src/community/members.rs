@@ -1,14 +1,8 @@
 //! The members of the relay: invites, requests to join and to leave, and the lists that name them (NIP-43,
 //! RELAY-53, 54).
 //!
-//! A `Node` is one running relay. Its *settings* say who is a member, and are built from a stored stream of *records*,
-//! each of which is one change. The invites are records in the same stream (`InviteRecord`). The state that they build
-//! is kept within the settings as an [`Annex`], and `Invites` reads it.
-//!
-//! A *list* is a replaceable event in which the relay publishes its members or roles, and a *notice* announces that one
-//! key was added or removed. A *turn* (write turn) is a transaction during which all other writers wait. Dropping it
-//! rolls it back. `change_in_turn` passes the newest settings to a function within a turn, and commits the records that
-//! the function returns.
+//! Members and invites are records in the stream of settings (`invites.rs`). `handler.rs` turns requests into such
+//! records, and `lists.rs` publishes the result.
 
 pub(super) mod handler;
 pub(crate) mod invites;
@@ -28,16 +22,14 @@ use super::rooms::departures;
 use crate::{
     kinds::{INVITE, MEMBER_ADDED, MEMBER_REMOVED},
     node::{
-        ChangeError, Copier, Item, Membership, Node, Part, Problem, Restore, SettingsDiff, SettingsDraft,
-        Vanished, Work,
+        ChangeError, Copier, Item, Membership, Node, Part, PartFuture, Problem, Restore, SettingsDiff,
+        SettingsDraft, Vanished,
     },
     reason::PrefixedReason,
     settings::{Annex, Call, Change, MemberRecord, Operator, Record, Settings},
 };
 
-/// Connects memberships to a node through two traits. With `Membership`, the node delegates invites and lists to this
-/// module. With `Part`, which each feature with stored state implements, the module takes part in consistency checks,
-/// restores and requests to vanish (NIP-62).
+/// Connects memberships to a node, as its [`Membership`] and as a [`Part`].
 pub(crate) struct Members;
 
 fn publishes_lists(settings: &Settings) -> bool {
@@ -45,18 +37,15 @@ fn publishes_lists(settings: &Settings) -> bool {
 }
 
 impl Membership for Members {
-    /// Returns the initial state, which has no invites.
     fn annex(&self) -> Arc<dyn Annex> {
         Arc::new(InviteState::default())
     }
 
-    /// True if the relay publishes lists, so that each change of the settings must call `sign_lists`.
     fn signs_lists(&self, settings: &Settings) -> bool {
         // A command may lack the configuration, and must still end the rooms of a member that it removes.
         publishes_lists(settings) || !settings.fixed.is_serving && settings.hides_unknown_rooms()
     }
 
-    /// Signs and stores each list that differs from the settings, and returns their kinds and names.
     fn sign_lists<'t>(
         &'t self,
         node: &'t Node,
@@ -97,8 +86,6 @@ impl Membership for Members {
             .collect()
     }
 
-    /// Answers a method of the management API (NIP-86) that creates, deletes or lists invites. `by` is the caller, and
-    /// `code` is the invite's code.
     fn call<'n>(
         &'n self,
         node: &'n Node,
@@ -110,11 +97,9 @@ impl Membership for Members {
             match call {
                 Call::Invite => invite(node, Invite::new(Some(code), by)).await?,
                 Call::Uninvite => uninvite(node, by, &code).await?,
-                // The remaining method lists the codes that the caller may see and that are still valid. `lapse`
-                // returns the reason why an invite can no longer be used.
                 _ => {
                     let settings = node.settings();
-                    let open = Invites(&settings)
+                    let open = Invites::new(&settings)
                         .of(by)
                         .filter(|invite| invite.lapse(node.clock.now()).is_none());
                     return Ok(open.map(|invite| invite.code.clone()).collect());
@@ -124,14 +109,11 @@ impl Membership for Members {
         })
     }
 
-    /// True if a `REQ` asks for an invite, which `answer` then supplies.
-    fn is_asked(&self, settings: &Settings, filters: &[Filter]) -> bool {
+    fn asks_for_invite(&self, settings: &Settings, filters: &[Filter]) -> bool {
         settings.rules.has_members && filters.iter().any(asks_for_invite)
     }
 
-    /// Returns the event with an invite code for a client that has authenticated `keys`. A client that may not invite
-    /// gets an error, or `None` if its `REQ` has other filters too.
-    fn answer<'n>(
+    fn invite_event<'n>(
         &'n self,
         node: &'n Node,
         keys: &'n [PublicKey],
@@ -145,8 +127,7 @@ fn asks_for_invite(filter: &Filter) -> bool {
     filter.kinds.as_deref() == Some(&[INVITE])
 }
 
-/// The stored state of this part is its signed lists and notices. A copy into another store takes them along with all
-/// other events. So the part owns no other stored `Item`, and needs no `Copier`.
+/// The stored state of this part is its signed lists and notices, which a copy takes along with all other events.
 impl Part for Members {
     fn owns(&self, _: Item<'_>) -> bool {
         false
@@ -157,7 +138,7 @@ impl Part for Members {
     }
 
     /// Reports each stored list that differs from the settings. With `repair`, it replaces those lists.
-    fn check<'n>(&'n self, node: &'n Node, repair: bool) -> Work<'n, Vec<Problem>> {
+    fn check<'n>(&'n self, node: &'n Node, repair: bool) -> PartFuture<'n, Vec<Problem>> {
         Box::pin(async move {
             if !node.signs_lists() {
                 return Ok(Vec::new());
@@ -177,12 +158,10 @@ impl Part for Members {
 
     /// After a backup is restored, applies the revocations and uses of invites that happened since the backup, so that
     /// no code becomes valid again. Invites that were created since are lost.
-    fn carry_over<'n>(&'n self, restore: &'n Restore) -> Work<'n> {
+    fn carry_over<'n>(&'n self, restore: &'n Restore) -> PartFuture<'n> {
         Box::pin(async move {
             let settings = restore.node.snapshot();
             let mut records = Vec::new();
-            // `restore.node` is the restored relay, and `restore.later` has the records that its backup lacks. `keep`
-            // and `lose` count what is carried over and what is lost, for the report.
             for record in &restore.later {
                 // The settings store an `InviteRecord` as JSON that they do not interpret.
                 let Record::Members(MemberRecord::Other(json)) = record else {
@@ -195,14 +174,14 @@ impl Part for Members {
                         ("uses of invites", code)
                     }
                     Ok(InviteRecord::Invite(_)) => {
-                        restore.lose("invites", 1);
+                        restore.count_lost("invites", 1);
                         continue;
                     }
                     _ => continue,
                 };
 
-                if Invites(&settings).get(&code).is_some() {
-                    restore.keep(label, 1);
+                if Invites::new(&settings).get(&code).is_some() {
+                    restore.count_kept(label, 1);
                     records.push(record.clone());
                 }
             }
@@ -215,7 +194,7 @@ impl Part for Members {
     }
 
     /// Signs the outdated lists again after a restore or a merge of two stores, by running the check with a repair.
-    fn republish<'n>(&'n self, node: &'n Node, _went_back: bool) -> Work<'n> {
+    fn republish<'n>(&'n self, node: &'n Node, _went_back: bool) -> PartFuture<'n> {
         Box::pin(async move { self.check(node, true).await.map(drop) })
     }
 
@@ -226,7 +205,7 @@ impl Part for Members {
     }
 
     /// Deletes the notices about the keys that have asked to vanish, unless they are still members.
-    fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> Work<'n> {
+    fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> PartFuture<'n> {
         Box::pin(async move {
             let settings = node.snapshot();
             let gone = vanished.keys().filter(|key| !settings.is_member(key));
@@ -238,7 +217,7 @@ impl Part for Members {
 /// Stores a new invite, if its creator may make it.
 pub(crate) async fn invite(node: &Node, invite: Invite) -> Result<(), ChangeError> {
     let decide = |settings: &Settings| {
-        Invites(settings).check(&invite)?;
+        Invites::new(settings).check(&invite)?;
         Ok(vec![InviteRecord::Invite(invite).into()])
     };
     node.change_in_turn(decide).await.map(drop)
@@ -247,7 +226,7 @@ pub(crate) async fn invite(node: &Node, invite: Invite) -> Result<(), ChangeErro
 /// Deletes an invite. Only its creator and admins may.
 pub(crate) async fn uninvite(node: &Node, by: Operator, code: &str) -> Result<(), ChangeError> {
     let decide = |settings: &Settings| {
-        let invite = Invites(settings)
+        let invite = Invites::new(settings)
             .get(code)
             .filter(|invite| invite.by == by || settings.is_admin(by));
         let code = invite.ok_or("you have no invite with this code")?.code.clone();

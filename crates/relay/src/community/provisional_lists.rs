@@ -1,9 +1,6 @@
 //! Replaces each provisional list by one with a later date, which clients accept (RELAY-113).
 //!
-//! A *list* is a replaceable event in which the relay describes its members or a room. Each version needs a later
-//! date than the one before, so a burst of changes dates a list ahead of the clock. Once a list is `AHEAD` seconds
-//! ahead, further versions keep its date, and are marked as *provisional* in their content. Clients may ignore
-//! those, so this service signs them again when the clock allows. It runs on one node, the leader.
+//! Clients may ignore a [`PROVISIONAL`] list, so the leader signs it again when the clock allows.
 
 use std::sync::Arc;
 
@@ -34,7 +31,6 @@ async fn settle(node: Arc<Node>) -> Result<(), ServiceError> {
         .await;
 
     let own = node.signer().await?.public_key();
-    // `news` wakes the loop when a provisional list commits. The observer lives as long as `_observing`.
     let news = Arc::new(Notify::new());
     let heard = Arc::clone(&news);
     let _observing = Observing::new(&node.store, move |changes| {
@@ -68,7 +64,6 @@ async fn settle(node: Arc<Node>) -> Result<(), ServiceError> {
 /// Signs the provisional lists again that can be dated one second later without being too far ahead.
 async fn sign_again(node: &Node, filter: Filter) -> Result<(), ServiceError> {
     let keys = node.signer().await?.keys();
-    // A turn is a write transaction during which all other writers wait, so no list changes before it is replaced.
     let mut turn = node.begin_short().await?;
     let due = turn.query([filter.until(node.clock.now() + AHEAD - 1)]).await?;
 

@@ -1,19 +1,19 @@
 //! Rooms, which NIP-29 calls groups: their state, and the decisions about it (RELAY-55 to 60).
 //!
-//! Each change of a room is a *record*: a numbered event that the relay signs, with a list of [`Edit`]s.
+//! Each change of a room is a record with a list of [`Edit`]s.
 //!
-//! - `room.rs` is the state of one room, and `permissions.rs` decides about an event. Neither does I/O or
-//!   reads a clock.
-//! - `handler.rs` accepts events and adds records, through `draft.rs`.
-//! - `state.rs` follows the records, and `loading.rs` reads all of them.
-//! - `visibility.rs` decides what a reader sees.
+//! - `room.rs` is the state of one [`Room`], and `permissions.rs` decides about an event. Neither does I/O or reads a
+//!   clock.
+//! - `handler.rs` accepts events, and signs their records through a [`RoomDraft`].
+//! - `state.rs` follows the records, `loading.rs` reads all of them, and `repair.rs` replaces lost ones.
+//! - `visibility.rs` decides what a reader sees, and `admission.rs` which events of other relays enter a room.
 //! - `part.rs` and `restore.rs` check, copy and restore the rooms.
 //!
-//! An event names its room in an `h` tag. A reply without that tag *inherits* the room of its parent, the event
-//! that it answers.
+//! An event names its room in an `h` tag. A reply without that tag *inherits* the room of its parent (`replies.rs`).
+//! [`crate::kinds`] names the kinds of NIP-29.
 
+mod admission;
 pub(crate) mod adoption;
-pub(super) mod answers;
 pub(crate) mod deletion;
 pub(super) mod departures;
 mod draft;
@@ -30,6 +30,8 @@ pub(super) mod page;
 mod part;
 mod permissions;
 pub(super) mod references;
+mod repair;
+pub(super) mod replies;
 mod republishing;
 mod reserved;
 mod restore;
@@ -47,7 +49,7 @@ pub(crate) use self::{
     draft::RoomDraft,
     events::RoomEvents,
     import::RoomImport,
-    permissions::Request,
+    permissions::RoomRequest,
     room::{Edit, Flag, Rank, Room, Standing},
     state::Rooms,
     visibility::RoomVisibility,
@@ -72,8 +74,7 @@ pub(crate) type Lookup<'l> = &'l (dyn Fn(&str) -> Option<Arc<Room>> + Sync);
 /// so they have no room.
 pub(crate) fn rooms_of(event: &Event) -> impl Iterator<Item = &str> {
     let named = values(event, "h").filter(|_| event.kind() != kind::GROUP_MESSAGE);
-    // `event.room()` is the room under which the store has filed the event. It is inherited if the event names none
-    // itself (`audience::own`). `HELD` and `SEALED` are no rooms: they keep an event to its author.
+    // `HELD` and `SEALED` are audiences but not rooms: they keep an event to its author.
     named.chain(event.room().filter(|id| {
         ![audience::held::HELD, audience::sealed::SEALED].contains(id) && audience::own(event).is_none()
     }))

@@ -1,12 +1,8 @@
-//! Counts the answers in a row, so that hooks cannot answer each other forever (RELAY-111).
+//! Counts the replies in a row, so that hooks cannot reply to each other forever (RELAY-111).
 //!
-//! A *hook* turns each matching event into a job that runs a program. The events that the program prints are its
-//! *answers*, and may match hooks in turn. An event that no program has printed has *depth* 0, and an answer is one
-//! deeper than the event that it answers.
-//!
-//! The *follower* is the task that reads newly stored events and enqueues their jobs. Until it reaches an answer,
-//! the depth is kept in a blob of the event store. From then on, the jobs carry the depth as their negated
-//! priority. The blob is read and saved within one `Turn`, an exclusive write transaction.
+//! An event that no program has printed has *depth* 0, and a reply is one deeper than the event of its job. Until the
+//! follower reaches a reply, the depth is kept in a blob. From then on, the jobs carry the depth as their negated
+//! priority.
 
 use esker_coord_runtime::{Attempt, NewJob};
 use esker_events::{Turn, TurnError};
@@ -15,10 +11,11 @@ use esker_nostr::EventId;
 /// The name of the blob, which is a series of entries, the oldest first.
 pub(super) const BLOB: &str = "relay.hooks.depths";
 
-/// The most answers that are remembered. Without a limit, an answer that is removed before the follower reads it would stay forever.
+/// The most replies that are remembered. Without a limit, a reply that is removed before the follower reads it would
+/// stay forever.
 const REMEMBERED: usize = 10_000;
 
-/// The first eight bytes of an answer's id, and then its depth as a big-endian `u32`.
+/// The first eight bytes of a reply's id, and then its depth as a big-endian `u32`.
 type Entry = [u8; 12];
 
 /// Returns the depth of the event for which a job runs.
@@ -26,7 +23,7 @@ pub(super) fn depth_of(job: &Attempt) -> u32 {
     u32::try_from(job.priority.saturating_neg()).unwrap_or(0)
 }
 
-/// The depths of the answers that wait for the follower.
+/// The depths of the replies that wait for the follower.
 pub(super) struct Depths {
     entries: Vec<Entry>,
     /// True if `entries` differs from the stored blob.
@@ -41,7 +38,6 @@ impl Depths {
         })
     }
 
-    /// Records the depth of a new answer.
     pub(super) fn add(&mut self, id: EventId, depth: u32) {
         let mut entry = Entry::default();
         entry[..8].copy_from_slice(&id.0[..8]);

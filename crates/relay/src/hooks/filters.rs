@@ -1,9 +1,7 @@
 //! Remembers the filter that a hook had when an event arrived. A changed filter applies only to later events
 //! (RELAY-52).
 //!
-//! A *hook* turns each stored event that matches its filter into a job. It follows the store's change log, in which
-//! each event has an increasing *offset*, and may lag behind the log's end when its filter changes. The history is
-//! stored as a JSON blob, which is read and saved within a `Turn`, an exclusive write transaction.
+//! A hook may lag behind the end of the change log when its filter changes.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +12,6 @@ use serde::{Deserialize, Serialize};
 use super::Hook;
 use crate::{node::Transfer, services::ServiceError};
 
-/// The name under which the store keeps the history.
 const BLOB: &str = "relay.hooks.filters";
 
 /// The filters of each hook, by name.

@@ -1,20 +1,12 @@
 //! The *follower* reads the change log, and enqueues a job for each event that a hook matches.
 //!
-//! Every node (a process of the relay) runs a follower, so hooks do not pause while a leader is chosen.
-//!
-//! - A *hook* is a filter whose matches become jobs for a program, a web hook or a queue.
-//! - A program's *answers* are the events that it prints, and that the relay then stores. An answer is signed with the
-//!   hook's own key, unless the program has signed it with another.
-//! - The *change log* lists the stored events in commit order, and an *offset* is a place in that log.
-//! - A *write turn* (`Turn`) is a transaction that excludes all other writers. It can save jobs and named blobs
-//!   ("states"). `Node::begin_short` begins one.
-//! - The *quarantine* holds removed events, such as banned ones, so that they can be restored.
+//! Every node runs a follower, so hooks do not pause while a leader is chosen.
 //!
 //! # Invariants
 //!
 //! - A hook's *position* is the offset up to which it has its jobs. Jobs and positions commit in one write turn.
 //! - An event gets a job only if it is beyond the saved position, so exactly one node enqueues it.
-//! - A hook gets no job for its own answers, nor for an event that returns from the quarantine.
+//! - A hook gets no job for its own replies, nor for an event that returns from the quarantine.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -42,7 +34,6 @@ use crate::{
     settings::has,
 };
 
-/// The name of the blob in which the event store keeps the `Positions`.
 pub(super) const POSITIONS_BLOB: &str = "relay.hooks";
 
 /// The number of changes without a match after which the positions are saved. A restart reads the unsaved ones again.
@@ -75,15 +66,15 @@ impl Positions {
     }
 }
 
-/// The answers that a hook has printed with another key's signature, and that its own filter matches. They are
+/// The replies that a hook has printed with another key's signature, and that its own filter matches. They are
 /// remembered until the follower has passed them, so that the hook gets no job for them.
-pub(super) struct OwnAnswers {
+pub(super) struct OwnReplies {
     /// The name of the blob that holds the ids, 32 bytes each.
     name: String,
     pub(super) ids: Vec<EventId>,
 }
 
-impl OwnAnswers {
+impl OwnReplies {
     pub(super) fn blob_name(hook: &str) -> String {
         format!("{POSITIONS_BLOB}.{hook}.answers")
     }
@@ -121,76 +112,73 @@ async fn start(node: &Node, hooks: &Hooks) -> Result<LogPosition, ServiceError> 
     let end = node.store.log().end().await?;
     let mut turn = node.begin_short().await?;
     let mut positions = Positions::read(&mut turn).await?;
-    let mut first = end.offset();
+    let mut lowest = end.offset();
     // A changed filter applies only to later events, so the history records up to which offset the old one applies.
     let mut filters = FilterHistory::read(&mut turn).await?;
     for hook in hooks.iter() {
         let position = *positions.0.entry(hook.name.clone()).or_insert(end.offset());
         filters.note(hook, position, end.offset());
-        first = first.min(position);
+        lowest = lowest.min(position);
     }
 
     filters.save(&mut turn).await?;
     positions.commit(turn).await?;
-    // Hooks get no jobs for removals, so it does not matter if the log has forgotten old ones. The *epoch* identifies
-    // this log.
-    Ok(LogPosition::new(end.epoch(), first).without_removals(end))
+    // Hooks get no jobs for removals, so it does not matter if the log has forgotten old ones.
+    Ok(LogPosition::new(end.epoch(), lowest).without_removals(end))
 }
 
 /// Reads the log from the saved positions on, without end.
 async fn follow(node: Arc<Node>, hooks: Hooks) -> Result<(), ServiceError> {
     const LOST: &str = "the store has lost commits or was replaced; continuing from the saved positions";
 
-    let mut matching = HookIndex::new(&node.store, &hooks);
+    let mut index = HookIndex::new(&node.store, &hooks);
     let start = start(&node, &hooks).await?;
     let mut tail = LogTail::new(Arc::clone(&node.store), Some(start)).ignoring_removals();
-    // The offset of the last commit of the positions.
-    let mut saved = start.offset();
-    // An event moves to a new offset when the store later assigns it to a room (a NIP-29 group). The follower has read
-    // every event up to `seen` at its original offset, so it ignores those events when they appear again.
-    let mut seen = start.offset();
+    let mut saved_offset = start.offset();
+    // An event moves to a new offset when the store later assigns it to a room. The follower has read every event up to
+    // here at its original offset, so it ignores those events when they appear again.
+    let mut read_in_place_to = start.offset();
 
     loop {
-        // `HookIndex` observes each commit. If it knows that no hook matches the next changes, they need not be read.
-        // `skipped` is then the offset of the last of them.
+        // Changes that the index knows to match no hook need not be read.
         let before = tail.position().unwrap_or(start);
-        let skipped = matching.skip(before.offset());
-        if matching.has_lost_commits() {
+        let skipped_to = index.skip(before.offset());
+        if index.has_lost_commits() {
             return Err(LOST.into());
         }
 
-        let matches = if let Some(offset) = skipped {
+        let matches = if let Some(offset) = skipped_to {
             tail.seek(Some(before.at(offset)));
             Matches::new()
         } else if let Tailed::Changes(mut changes) = tail.read().await? {
-            changes.retain(|change| !is_moved_from(change, seen));
-            matching.find(&changes)
+            changes.retain(|change| !is_moved_from(change, read_in_place_to));
+            index.find(&changes)
         } else {
             // The log has gone back, or cannot continue here. The service is started again after an error.
             return Err(LOST.into());
         };
 
         let offset = tail.position().unwrap_or(start).offset();
-        // `seen` advances only when the follower has caught up. While it lags, an event may move before the follower
-        // reaches its original offset, and must then count as new at its new offset.
-        if skipped.is_some() || tail.is_at_end() {
-            seen = offset;
+        // `read_in_place_to` advances only when the follower has caught up. While it lags, an event may move before the
+        // follower reaches its original offset, and must then count as new at its new offset.
+        if skipped_to.is_some() || tail.is_at_end() {
+            read_in_place_to = offset;
         }
 
-        if !matches.is_empty() || offset - saved >= UNSAVED_MAX {
+        if !matches.is_empty() || offset - saved_offset >= UNSAVED_MAX {
             enqueue(&node, &hooks, matches, offset).await?;
-            saved = offset;
-        } else if skipped.is_some() {
+            saved_offset = offset;
+        } else if skipped_to.is_some() {
             sleep(PAUSE).await;
         }
         tail.wait().await;
     }
 }
 
-/// Returns `true` for an event that had an offset up to `seen`, and has moved in the log because the store assigned it
-/// to a room, its *audience* (STORE-A03). It is not new to the hooks.
-fn is_moved_from(change: &Change, seen: i64) -> bool {
-    matches!(change, Change::Accepted(accepted) if accepted.event.former_offset().is_some_and(|former| former <= seen))
+/// Returns `true` for an event that had an offset up to `read_in_place_to`, and has moved in the log because the store
+/// assigned it to a room (STORE-A03). It is not new to the hooks.
+fn is_moved_from(change: &Change, read_in_place_to: i64) -> bool {
+    matches!(change, Change::Accepted(accepted) if accepted.event.former_offset().is_some_and(|former| former <= read_in_place_to))
 }
 
 /// Enqueues the jobs that no other node has enqueued, and moves all hooks to this offset.
@@ -199,46 +187,42 @@ fn is_moved_from(change: &Change, seen: i64) -> bool {
 async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64) -> Result<(), ServiceError> {
     let mut turn = node.begin_short().await?;
     let mut positions = Positions::read(&mut turn).await?;
-    // `restored` has the events that return from the quarantine. The log shows them as new, although they are not.
+    // The log shows the events that return from the quarantine as new, although they are not.
     let restored = Restored::read(node, &mut turn, offset).await?;
     let filters = FilterHistory::read(&mut turn).await?;
-    // An answer's depth is the number of answers in a row that led to it. Its jobs inherit the depth, so that hooks
-    // cannot answer each other forever.
     let mut depths = Depths::read(&mut turn).await?;
     let ids: Vec<_> = matches.values().flatten().map(|(_, event)| event.id()).collect();
     let private_kinds = node.settings().fixed.private_kinds.clone();
 
-    // The events' authors may have asked to vanish (to have their events deleted, NIP-62) since the log was read.
+    // The events' authors may have asked to vanish since the log was read.
     let owners = matches.values().flatten().map(|(_, event)| event.owner());
     let requests = turn
         .query([Filter::default().kinds([kind::VANISH]).authors(owners)])
         .await?;
     let vanished = node.vanished_by(requests.iter());
 
-    for (number, mut events) in matches {
-        let hook = &hooks[number];
+    for (hook_index, mut events) in matches {
+        let hook = &hooks[hook_index];
 
-        // Drop the events that have their jobs already, the hook's own, and those that are gone.
-        let own = hook.keys.get().map(esker_nostr::Keys::public);
-        let done = positions.0.get(&hook.name).copied();
+        let own_key = hook.keys.get().map(esker_nostr::Keys::public);
+        let position = positions.0.get(&hook.name).copied();
         events.retain(|(offset, event)| {
-            Some(*offset) > done
-                && Some(event.pubkey()) != own
+            Some(*offset) > position
+                && Some(event.pubkey()) != own_key
                 && !restored.has(event.id())
                 && !has_vanished(event, &vanished)
         });
-        // Only programs have a key. Drop the answers that this program printed with another key, and forget their ids.
-        if own.is_some() && !events.is_empty() {
-            let mut answers = OwnAnswers::read(&mut turn, hook).await?;
-            let before = answers.ids.len();
-            events.retain(|(_, event)| answers.ids.extract_if(.., |id| *id == event.id()).count() == 0);
-            if answers.ids.len() < before {
-                answers.save(&mut turn).await?;
+        // Only programs have a key. Drop the replies that this program printed with another key, and forget their ids.
+        if own_key.is_some() && !events.is_empty() {
+            let mut replies = OwnReplies::read(&mut turn, hook).await?;
+            let before = replies.ids.len();
+            events.retain(|(_, event)| replies.ids.extract_if(.., |id| *id == event.id()).count() == 0);
+            if replies.ids.len() < before {
+                replies.save(&mut turn).await?;
             }
         }
 
         // Drop the events that the hook may not see, or that its filter did not match when they arrived.
-        // `catch_up` waits until the access rules, such as the rooms' members, include every change up to `offset`.
         let visibility = hook.visibility(node, &hook.filter);
         visibility.catch_up(offset).await?;
         // Private kinds, such as direct messages, reach a hook only if its filter lists kinds.
@@ -246,20 +230,18 @@ async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64)
             (filter.kinds.is_some() || !has(&private_kinds, &event.kind()))
                 && visibility.sees(Canonical::new(event.stored()))
         };
-        // `filters.at` returns the hook's former filter, or `None` if the present one applied at that offset. The
-        // argument `true` lets the matcher evaluate a filter's `search`.
-        let was_wanted = |former: Filter, event: &Event| {
-            may_see(&former, &hook.visibility(node, &former), event)
-                && Matcher::new([former].into(), true).matches(&Candidate::new(event))
+        let was_wanted = |former_filter: Filter, event: &Event| {
+            may_see(&former_filter, &hook.visibility(node, &former_filter), event)
+                && Matcher::new([former_filter].into(), true).matches(&Candidate::new(event))
         };
         events.retain(|(offset, event)| {
             may_see(&hook.filter, &visibility, event)
                 && filters
                     .at(hook, *offset)
-                    .is_none_or(|former| was_wanted(former, event))
+                    .is_none_or(|former_filter| was_wanted(former_filter, event))
         });
 
-        // A job's payload is the event. Only programs answer, so only their jobs need a depth.
+        // Only programs reply, so only their jobs need a depth.
         let job = |(_, event): &(i64, Arc<Event>)| {
             let job = NewJob::new(event.json().to_vec());
             if hook.is_program() {
@@ -269,7 +251,9 @@ async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64)
             }
         };
         let jobs: Vec<_> = events.iter().map(job).collect();
-        hook.jobs(node)?.enqueue_batch_in(turn.effects(), jobs).await?;
+        hook.open_queue(node)?
+            .enqueue_batch_in(turn.effects(), jobs)
+            .await?;
     }
 
     // Each job now has the depth of its event, so the saved depths of these events are no longer needed.

@@ -1,8 +1,5 @@
 //! Finds the hooks that match an event. It also observes each commit, so that the follower can skip the parts of the change
 //! log in which no hook matches.
-//!
-//! A *hook* is a filter whose matches become jobs. The *follower* (`follower.rs`) reads the change log, in which each
-//! change has an increasing *offset*, and enqueues those jobs.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -21,13 +18,10 @@ pub(super) type Matches = BTreeMap<usize, Vec<(i64, Arc<Event>)>>;
 
 /// The hooks' filters, indexed for matching. A hook is known by its index in the list of hooks.
 pub(super) struct HookIndex {
-    /// Finds the candidates among the hooks.
     index: FilterIndex<usize>,
     /// Each hook's full condition, including its search.
     conditions: Vec<Matcher>,
-    /// What the observer has learned from the commits.
     summary: Arc<Mutex<CommitSummary>>,
-    /// Keeps the observer registered with the store until it is dropped.
     _observing: Observing,
 }
 

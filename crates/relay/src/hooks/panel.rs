@@ -1,7 +1,4 @@
-//! Shows the hooks on the "Work" page of the operators' web console, and in the health report (RELAY-66).
-//!
-//! A *hook* turns matching events into jobs in a queue. A background service of the relay delivers those jobs, unless
-//! the queue belongs to an app. A job is *dead* when it has failed permanently.
+//! Shows the hooks on the console's page "Work", and in the health report (RELAY-66).
 
 use esker_coord_runtime::{Controls, Inspection, QueueInspection};
 use maud::{Markup, html};
@@ -41,7 +38,6 @@ impl HookPanel {
 }
 
 impl Panel for HookPanel {
-    /// Lists the hooks. It takes their services' statuses out of `statuses`, so that the page does not show them twice.
     fn card(&self, statuses: &mut Vec<Status>, inspection: &Inspection, controls: &Controls) -> Markup {
         let hook = |hook: &HookSummary| {
             let worker = statuses
@@ -115,7 +111,6 @@ fn hook_item(
         |status| (status.health, status.text),
     );
 
-    // The first matching arm wins.
     let badge = match queue {
         _ if is_paused => html! { span.badge.warn { "paused" } },
         _ if health != Health::Working => badge(health),

@@ -1,14 +1,8 @@
 //! Runs the program of a hook, and commits the events that it prints together with the end of its job.
 //!
-//! A *hook* turns each event that matches its filter into a job. The program gets that event on its standard input.
-//! Each line that it prints is an *answer*: a signed event, or a template that is signed with the hook's key. The
-//! answers and the job's acknowledgement commit in one *turn*, a transaction that excludes other writers. So a retried
-//! job never stores its answers twice.
-//!
-//! Answers can match hooks too. An event's *depth* is the number of answers in a row that led to it, and `max_chain`
-//! limits that depth. The *follower* is the task that reads newly stored events and enqueues the hooks' jobs.
-//!
-//! `JobError::retry` runs a job again later, and `JobError::fail` ends it permanently.
+//! The program gets the job's event on its standard input. Each line that it prints is a reply: a signed event, or a
+//! [`Template`]. The replies and the job's acknowledgement commit in one write turn, so a retried job never stores its
+//! replies twice.
 
 use std::{io, process::Stdio, sync::Arc, time::Duration};
 
@@ -23,7 +17,7 @@ use tokio::time::sleep;
 use super::{
     Hook,
     chains::{self, Depths},
-    follower::OwnAnswers,
+    follower::OwnReplies,
 };
 use crate::{
     handlers::{Handled, Handlers},
@@ -35,7 +29,7 @@ use crate::{
 /// The most bytes that a program may print.
 const OUTPUT_BYTES: usize = 4 << 20;
 
-/// The most seconds by which a replaceable answer is dated ahead, so that it replaces its previous version. Beyond that,
+/// The most seconds by which a replaceable reply is dated ahead, so that it replaces its previous version. Beyond that,
 /// the previous version is deleted instead.
 const AHEAD_MAX_SECS: i64 = 30;
 
@@ -58,10 +52,10 @@ struct PrintedEvent {
     is_undated: bool,
 }
 
-/// Runs the program for one job, and stores its answers. `all` has every hook of the relay, including this one.
+/// Runs the program for one job, and stores its replies.
 pub(super) async fn deliver(
     hook: &Hook,
-    all: &[Arc<Hook>],
+    all_hooks: &[Arc<Hook>],
     command: &str,
     handlers: &Handlers,
     job: &Attempt,
@@ -73,21 +67,19 @@ pub(super) async fn deliver(
         )));
     }
 
-    // `stopped` is set if the timeout has ended the program. `errors` is from its standard error.
     let Finished {
         status,
-        stopped,
+        stopped: timed_out,
         output,
         errors,
         ..
-    } = run(command, job, hook.timeout).await?;
-    if stopped.is_some() {
+    } = execute(command, job, hook.timeout).await?;
+    if timed_out.is_some() {
         let limit = duration(hook.timeout.as_secs().cast_signed());
         return Err(JobError::retry(format!("the program took longer than {limit}")));
     }
 
     let error = || format!("the program ended with {status}: {errors}");
-    // With the exit code `EXIT_FAIL`, a program says that a retry would not help.
     match status.code() {
         _ if output.len() > OUTPUT_BYTES => {
             return Err(JobError::fail(format!(
@@ -102,15 +94,15 @@ pub(super) async fn deliver(
     let node = &handlers.node;
     let keys = hook.keys.get().ok_or("the hook has no key")?;
     let limits = node.settings().fixed.limits.clone();
-    let mut answers = Vec::new();
+    let mut replies = Vec::new();
     for line in output
         .split(|byte| *byte == b'\n')
         .map(<[u8]>::trim_ascii)
         .filter(|line| !line.is_empty())
     {
         let quoted = || excerpt(&String::from_utf8_lossy(line), 200);
-        let answer = parse(line, keys, &limits, node.clock.now());
-        answers.push(answer.map_err(|reason| {
+        let reply = parse(line, keys, &limits, node.clock.now());
+        replies.push(reply.map_err(|reason| {
             JobError::fail(format!(
                 "the program printed a line that is not an event ({reason}): {}",
                 quoted()
@@ -118,28 +110,28 @@ pub(super) async fn deliver(
         })?);
     }
 
-    if answers.is_empty() {
+    if replies.is_empty() {
         return Ok(());
     }
-    store(hook, all, keys, handlers, job, answers).await
+    store(hook, all_hooks, keys, handlers, job, replies).await
 }
 
-/// Makes sure that each undated template is stored as a new event. Within one second, it could otherwise be a duplicate of an
-/// earlier answer, or lose against an earlier version of the same address.
+/// Makes sure that each undated template is stored as a new event. Within one second, it could otherwise be a duplicate
+/// of an earlier reply, or lose against an earlier version of the same address.
 async fn make_distinct(
     turn: &mut Turn<'_>,
     keys: &Keys,
-    answers: Vec<PrintedEvent>,
+    replies: Vec<PrintedEvent>,
 ) -> Result<Vec<Arc<Event>>, TurnError> {
     let mut events: Vec<Arc<Event>> = Vec::new();
-    for PrintedEvent { event, is_undated } in answers {
+    for PrintedEvent { event, is_undated } in replies {
         if !is_undated {
             events.push(event);
             continue;
         }
 
         // A *rival* is an event with the same id, or a version of the same replaceable event that is at least as new.
-        // Find the rivals among the stored events and among this job's earlier answers.
+        // Find the rivals among the stored events and among this job's earlier replies.
         let has_versions = kind::is_replaceable(event.kind()) || kind::is_addressable(event.kind());
         let filter = if has_versions {
             let own = Filter::default().authors([keys.public()]).kinds([event.kind()]);
@@ -176,55 +168,51 @@ async fn make_distinct(
     Ok(events)
 }
 
-/// Commits the answers together with the end of the job. If the relay refuses one answer, none is stored.
+/// Commits the replies together with the end of the job. If the relay refuses one reply, none is stored.
 async fn store(
     hook: &Hook,
-    all: &[Arc<Hook>],
+    all_hooks: &[Arc<Hook>],
     keys: &Keys,
     handlers: &Handlers,
     job: &Attempt,
-    answers: Vec<PrintedEvent>,
+    replies: Vec<PrintedEvent>,
 ) -> Result<(), JobError> {
-    // Handlers are the code that decides about events inside a turn. `None` begins a turn in which any of them may run.
     let mut turn = handlers.begin(None).await?;
-    let answers = make_distinct(&mut turn, keys, answers).await?;
+    let replies = make_distinct(&mut turn, keys, replies).await?;
 
-    // A hook must get no job for its own answers. The follower recognises those that the hook's key has signed.
-    // `returning` collects the answers that match the hook's filter but have another signer. They are saved in
-    // `OwnAnswers`, where the follower looks them up.
-    let mut returning = Vec::new();
-    // The follower copies the depths that are saved here into the answers' jobs.
+    // A hook must get no job for its own replies. The follower recognises those that the hook's key has signed, and
+    // looks up the others in `OwnReplies`.
+    let mut signed_by_others = Vec::new();
     let mut depths = Depths::read(&mut turn).await?;
-    for (answer, handled) in answers.iter().zip(handlers.insert(&mut turn, &answers).await?) {
+    for (reply, handled) in replies.iter().zip(handlers.insert(&mut turn, &replies).await?) {
         let reason = match handled {
             Handled::Inserted(Outcome::Stored) => {
-                if answer.pubkey() != keys.public() && hook.filter.matches(&**answer) {
-                    returning.push(answer.id());
+                if reply.pubkey() != keys.public() && hook.filter.matches(&**reply) {
+                    signed_by_others.push(reply.id());
                 }
-                // Record the answer's depth if another program may continue the chain.
-                let may_answer = |other: &Arc<Hook>| {
-                    other.is_program() && other.name != hook.name && other.filter.matches(&**answer)
+                // Record the reply's depth if another program may continue the chain.
+                let may_reply = |other: &Arc<Hook>| {
+                    other.is_program() && other.name != hook.name && other.filter.matches(&**reply)
                 };
-                if all.iter().any(may_answer) {
-                    depths.add(answer.id(), chains::depth_of(job) + 1);
+                if all_hooks.iter().any(may_reply) {
+                    depths.add(reply.id(), chains::depth_of(job) + 1);
                 }
                 continue;
             }
-            // `reply` returns the fields of the `OK` message: whether the relay has the event, and the text.
             Handled::Inserted(outcome) if !outcome.reply().0 => outcome.reply().1,
             Handled::Refused(reason) => reason.into_owned(),
-            // The answer was accepted but not newly stored, as a duplicate is. It causes no job.
+            // The reply was accepted but not newly stored, as a duplicate is. It causes no job.
             Handled::Inserted(_) | Handled::Accepted(_) => continue,
         };
         return Err(JobError::fail(format!(
             "the relay refused an answer of kind {}, so none was stored: {reason}",
-            answer.kind()
+            reply.kind()
         )));
     }
 
-    if !returning.is_empty() {
-        let mut own = OwnAnswers::read(&mut turn, hook).await?;
-        own.ids.append(&mut returning);
+    if !signed_by_others.is_empty() {
+        let mut own = OwnReplies::read(&mut turn, hook).await?;
+        own.ids.append(&mut signed_by_others);
         own.save(&mut turn).await?;
     }
     depths.save(&mut turn).await?;
@@ -261,7 +249,7 @@ fn parse(line: &[u8], keys: &Keys, limits: &Limits, now: i64) -> Result<PrintedE
 }
 
 /// Runs the command in a shell, with the job's event as one line of input. Stops it after `timeout`.
-async fn run(command: &str, job: &Attempt, timeout: Duration) -> io::Result<Finished<()>> {
+async fn execute(command: &str, job: &Attempt, timeout: Duration) -> io::Result<Finished<()>> {
     let mut command = shell(command);
     command
         .env("ESKER_JOB_ID", job.id.to_string())

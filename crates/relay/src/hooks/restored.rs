@@ -1,15 +1,11 @@
 //! Keeps hooks from getting an event twice when it returns from the quarantine (RELAY-52).
 //!
-//! A *hook* turns matching events into jobs. The *follower* enqueues those jobs as it reads the store's change log, in
-//! which each change has an increasing *offset*. A ban moves events into the *quarantine*. Lifting the ban restores
-//! them, and the log then shows them as new, so the follower must skip them.
+//! The change log shows restored events as new, so the follower must skip them.
 //!
-//! Events return in numbered batches, called *slices*. Before a slice is restored, it is *announced* in a *blob*, a
-//! named value in the event store. The blob has the offset of the log's end at that time, and the prefixes of the
-//! events' ids. A slice's events therefore lie between its own offset and that of the next slice. The follower loads a
-//! slice once it has reached the slice's offset, and deletes the slice once it has reached the next one's.
-//!
-//! A `Turn` is a transaction that excludes other writers. Its `save_state` writes a blob, or deletes it with `None`.
+//! Events return in numbered slices. Before a slice is restored, it is announced in a blob, which has the offset of the
+//! log's end at that time, and the prefixes of the events' ids. A slice's events therefore lie between its own offset
+//! and that of the next slice. The follower loads a slice once it has reached the slice's offset, and deletes the slice
+//! once it has reached the next one's.
 
 use std::{collections::HashSet, ops::Range};
 

@@ -1,12 +1,4 @@
 //! Hooks as a part of the relay's state: their secrets, positions and jobs (RELAY-100).
-//!
-//! A *hook* turns matching events into jobs. The *follower* is the task that reads the store's change log and enqueues
-//! those jobs. A hook's *position* is the offset in that log up to which its jobs are enqueued. The positions are saved
-//! in a *blob*, a named value in the store. A hook's *answers* are the events that its program prints.
-//!
-//! Each feature implements `Part` for its stored data, so that operations on the whole relay include that data. For
-//! hooks, those are a copy to another store, a request to vanish (NIP-62), and storing events again, as after a lifted
-//! ban. `Vanished` maps each author who has asked to vanish to the time up to which their events are deleted.
 
 use std::collections::BTreeSet;
 
@@ -16,18 +8,17 @@ use esker_nostr::{Event, EventFields, EventId};
 use super::{
     Hook, chains,
     filters::FilterHistory,
-    follower::{self, OwnAnswers, Positions},
+    follower::{self, OwnReplies, Positions},
     restored,
 };
 use crate::{
-    node::{Copier, Item, Node, Part, Transfer, Vanished, Work},
+    node::{Copier, Item, Node, Part, PartFuture, Transfer, Vanished},
     services::ServiceError,
 };
 
 /// The names of a hook's queue and of its secret begin like this.
 pub(super) const PREFIX: &str = "hook.";
 
-/// The `Part` for the data of all hooks.
 pub(crate) struct HookState {
     /// The queues of the configured hooks. A hook may feed an application's queue, whose name lacks `PREFIX`.
     queues: Vec<String>,
@@ -45,7 +36,6 @@ impl HookState {
 fn owns(item: Item<'_>) -> bool {
     match item {
         Item::Queue(name) | Item::Secret(name) => name.starts_with(PREFIX),
-        // The blobs whose names begin with `CARRIED` list the events that `restoring` has noted.
         Item::Blob(name) => name.starts_with(follower::POSITIONS_BLOB) || name.starts_with(restored::CARRIED),
         Item::Stream(_) | Item::Lock(_) => false,
     }
@@ -61,7 +51,7 @@ impl Part for HookState {
     }
 
     /// Deletes the jobs for the events of vanished authors, because each job contains its event.
-    fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> Work<'n> {
+    fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> PartFuture<'n> {
         Box::pin(async move {
             // A hook that has left the configuration may have left jobs.
             let Positions(positions) = node.blob(follower::POSITIONS_BLOB).await?.unwrap_or_default();
@@ -73,8 +63,7 @@ impl Part for HookState {
         })
     }
 
-    /// Notes events that are about to be stored again, so that they get no second job.
-    fn restoring<'n>(&'n self, node: &'n Node, ids: &'n [EventId]) -> Work<'n> {
+    fn restoring<'n>(&'n self, node: &'n Node, ids: &'n [EventId]) -> PartFuture<'n> {
         Box::pin(restored::announce(node, ids))
     }
 }
@@ -86,7 +75,7 @@ pub(super) fn has_vanished(event: &Event, vanished: &Vanished) -> bool {
 }
 
 /// Deletes a queue's jobs for the events of vanished authors. It cancels the live jobs first and then deletes the dead
-/// (finally failed) ones, so that it does not miss a job that dies meanwhile.
+/// ones, so that it does not miss a job that dies meanwhile.
 async fn delete_jobs(node: &Node, name: &str, vanished: &Vanished) -> Result<(), ServiceError> {
     let queue = node.coordination.inspected_queue(name)?;
     // `None` lists the live jobs.
@@ -113,13 +102,12 @@ async fn delete_jobs(node: &Node, name: &str, vanished: &Vanished) -> Result<(),
     Ok(())
 }
 
-/// Copies the hooks' data from `transfer.source` to `transfer.target`.
 struct HookCopier;
 
 impl Copier for HookCopier {
     /// Copies the hooks' data once the events are copied. The positions are read before the jobs. If the source still
     /// runs, an event may then get two jobs, but never none.
-    fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
+    fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> PartFuture<'t> {
         Box::pin(async move {
             let Some(Positions(positions)) = transfer.source.blob(follower::POSITIONS_BLOB).await? else {
                 return Ok(());
@@ -129,8 +117,6 @@ impl Copier for HookCopier {
             transfer
                 .copy_objects(ObjectKind::Queue, |name| owns(Item::Queue(name)))
                 .await?;
-            // The follower also needs the ids of the events that were stored again, the hooks' former filters, and the
-            // counts that keep hooks from answering each other forever.
             restored::copy(transfer).await?;
             FilterHistory::copy(transfer).await?;
             transfer.copy_blob(chains::BLOB).await?;
@@ -143,8 +129,7 @@ impl Copier for HookCopier {
                 .await?
                 .unwrap_or_default();
             for (name, offset) in positions {
-                // This blob lists the hook's own answers, for which it must get no job.
-                transfer.copy_blob(&OwnAnswers::blob_name(&name)).await?;
+                transfer.copy_blob(&OwnReplies::blob_name(&name)).await?;
                 let position = moved.0.entry(name).or_default();
                 *position = transfer.translate(offset).await?.max(*position);
             }

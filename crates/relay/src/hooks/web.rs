@@ -1,7 +1,4 @@
 //! Posts events to a web hook, signed as the Standard Webhooks specification describes.
-//!
-//! Each job holds one event. `JobError` tells the queue what to do next: `retry` tries again later, `snooze` does so
-//! without using up an attempt, and `fail` makes the job *dead*, so that it is not tried again.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -132,9 +129,8 @@ impl Endpoint {
             (_, Some(pause)) => {
                 *self.paused_until.lock().unwrap_or_else(PoisonError::into_inner) =
                     Some(Instant::now() + Duration::from_secs(pause.cast_unsigned()));
-                // `usual` is the normal backoff: 5 seconds, doubled after each attempt, up to nine times. A short pause
-                // must not use up the attempts sooner than that. Jobs count whole seconds, so one more ensures that the
-                // pause is over.
+                // A short pause must not use up the attempts sooner than the usual back-off does. Jobs count whole
+                // seconds, so one more ensures that the pause is over.
                 let usual = 5 << (job.attempts - 1).clamp(0, 9);
                 let delay = Deferral::note(job, (pause.cast_unsigned() + 1).max(usual)).await?;
                 Err(JobError::retry_in(error, delay))

@@ -44,7 +44,6 @@ impl SignedRequest {
         let event = Event::parse(&json)
             .map_err(|error| format!("the event in the `Authorization` header is invalid: {error}"))?;
 
-        // This returns the value of the first tag with a name.
         let value = |name| {
             let mut tags = event.tags();
             tags.find(|tag| tag.name() == name)
@@ -65,9 +64,7 @@ impl SignedRequest {
             return Err(format!("the `method` tag must be {}", request.method));
         }
 
-        // The `u` tag must name this path at one of the relay's URLs. A client on the relay's machine may also name a
-        // loopback URL, but only with the port in `Host`, because a program on another port could have asked for the
-        // signature.
+        // The `u` tag must name this path at one of the relay's URLs.
         let is_local = request
             .extensions
             .get::<Peer>()

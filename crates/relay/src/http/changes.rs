@@ -1,8 +1,7 @@
 //! `/changes`: the changes of the store as server-sent events (RELAY-15).
 //!
-//! Each server-sent event is called a *record*, to tell it from a Nostr event. A record's id has the form
-//! `OFFSET@EPOCH`. The *offset* is a position in the store's change log. The *epoch* identifies that log, and changes
-//! when the store is restored.
+//! Each server-sent event is called a *record* here, to tell it from a Nostr event. A record's id has the form
+//! `OFFSET@EPOCH`.
 //!
 //! The request is translated into the `CHANGES` message of the WebSocket protocol, so the same limits and read policies
 //! apply.
@@ -77,7 +76,7 @@ async fn begin(
         // The stream has its own stall timeout, so the HTTP connection's time limit is suspended while it runs.
         peer.progress.suspend();
         let account = peer.permit.account();
-        connection::run(
+        connection::serve(
             relay,
             Arc::clone(&peer.client),
             account,
@@ -85,7 +84,6 @@ async fn begin(
             stream.sink,
         )
         .await;
-        // Restart the time limit.
         peer.progress.note();
     });
 

@@ -1,8 +1,4 @@
 //! The health report, which the console, `esker doctor` and the metrics share (RELAY-107).
-//!
-//! The report is a list of *findings*. Each is the result of one check, with a level, a text and possibly a remedy. A
-//! *node* is one process of the relay, and the *leader* is the node that does the shared background work. A *service*
-//! is one background task. The `Site` is the state that all HTTP handlers of a node share.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -60,7 +56,6 @@ pub(crate) struct Health {
     write_failure: Cached<Option<WriteFailure>>,
     /// Limits how often a failure to write is logged.
     write_warning: Warning,
-    /// The last report.
     report: Cached<Vec<Finding>>,
     /// The check of the events that bans and removals have hidden, and that await deletion.
     quarantine: QuarantineCheck,
@@ -101,7 +96,6 @@ impl Health {
 
     /// Checks that the store is writable, and that the last insert has not failed.
     async fn writes(&self, node: &Node) -> Finding {
-        // The time of the last failed insert. It is 0 if there was none, or if an event was stored since.
         let failed_at = node.counters.failed_at.load(Relaxed);
         let problem = |found| Level::Problem.of("writes", found);
         match self.write_failure(&*node.store).await {
@@ -158,8 +152,8 @@ impl Health {
 /// Runs all checks side by side. The report is cached for a second.
 pub(super) async fn report(site: &Site) -> Vec<Finding> {
     let ask = async {
-        // *Probes* are blocking checks that features add. If they panic or time out, the report omits them.
-        let checks = site.surface.probes.clone();
+        // If the probes panic or time out, the report omits them.
+        let checks = site.features.probes.clone();
         let running = spawn_blocking(move || checks.iter().map(|probe| probe()).collect::<Vec<_>>());
         let (writes, probed, stored) = tokio::join!(
             site.health.writes(&site.node),
@@ -175,7 +169,6 @@ pub(super) async fn report(site: &Site) -> Vec<Finding> {
             ]
         };
         let mut findings = vec![writes];
-        // This unwraps two results: that of the timeout, and that of the blocking task.
         findings.extend(probed.into_iter().flatten().flatten());
         findings.extend(stored.ok().and_then(Result::ok).unwrap_or_else(unread));
         findings
@@ -186,7 +179,6 @@ pub(super) async fn report(site: &Site) -> Vec<Finding> {
 /// The checks that read the store.
 async fn store_findings(site: &Site) -> Result<Vec<Finding>, ServiceError> {
     let node = &site.node;
-    // An overview of the queues and locks. It shows the leader, which is the holder of a lock.
     let inspection = inspect_without_streams(&node.coordination).await?;
     let mut statuses = site.services.statuses(node, leader(&inspection)).await?;
 
@@ -199,16 +191,14 @@ async fn store_findings(site: &Site) -> Result<Vec<Finding>, ServiceError> {
         },
         site.health.clock(node).await?,
         damage(node).await?,
-        site.health.quarantine.run(node).await?,
+        site.health.quarantine.finding(node).await?,
     ];
-    // A *part* is one kind of the relay's stored state, and has checks of its own.
     for part in &node.extensions.parts {
         findings.extend(part.findings(node).await?);
     }
 
-    // A *panel* reports on one feature, such as hooks, and takes the statuses of that feature's background services out
-    // of `statuses`. The last finding covers the remaining services.
-    let panels = site.surface.panels.iter();
+    // Each panel takes its services out of `statuses`. The last finding covers the remaining ones.
+    let panels = site.features.panels.iter();
     findings.extend(panels.filter_map(|panel| panel.health(&mut statuses, &inspection)));
     statuses.retain(|status| status.health == status::Health::Failing);
     let names: Vec<_> = statuses.iter().map(|status| &*status.name).collect();
@@ -221,8 +211,7 @@ async fn store_findings(site: &Site) -> Result<Vec<Finding>, ServiceError> {
     Ok(findings)
 }
 
-/// Says when events that were hidden at `since` will be deleted, if the relay keeps running. They are kept for the undo
-/// period, towards which only the relay's running time counts. `Timeline` measures that time.
+/// Says when events that were hidden at `since` will be deleted, if the relay keeps running.
 pub(crate) async fn deadline(node: &Node, since: i64) -> Result<String, Error> {
     let timeline = Timeline::read(node).await?;
     let left = node.settings().undo_seconds() - timeline.elapsed(since);

@@ -119,9 +119,7 @@ fn rules(settings: &Settings) -> Markup {
         (false, _, false) => "everybody",
     };
 
-    // `may_read(&[], &[])` asks whether a client without keys may read at all. `is_public` is true if such a client may
-    // also use every filter.
-    let readers = match (settings.limits_readers(), settings.may_read(&[], &[])) {
+    let readers = match (settings.limits_readers(), settings.may_read_anonymously()) {
         (true, _) => "allowed authors only",
         (false, Err(_)) => "authenticated users",
         (false, Ok(_)) if settings.is_public() => "everybody",

@@ -1,13 +1,7 @@
 //! The management of the relay by programs (NIP-86, RELAY-10).
 //!
-//! A *call* is one JSON-RPC request, signed with the caller's key (NIP-98). `METHODS` maps each method's name to a
-//! `Call`, which says what the method does. Most methods make one *change* of the settings: they allow, deny or clear
-//! an *entry* (such as a key) of a *subject* (such as the authors). The `Node` is this process of the relay, and all
-//! nodes share the stored settings.
-//!
-//! A *role* is a named set of methods. A *right* is a role or a method that was given to a key, or a method that was
-//! given to a role. An *operator* is a key that the configuration names as one, or that has a right beyond the methods
-//! for invites. An *invite*, which NIP-86 calls a claim, is a code with which a key becomes a member.
+//! A *call* is one JSON-RPC request, signed with the caller's key (NIP-98). [`METHODS`] maps each method's name to a
+//! [`Call`], which says what the method does. Most methods make one [`Change`] of the settings.
 //!
 //! - An operator may call every method that only reads, and make the changes that its rights cover.
 //! - The methods for invites need memberships to be enabled, and their own right unless the caller is an admin. An
@@ -93,14 +87,12 @@ async fn answer(site: &Site, request: Request) -> Result<Json, (StatusCode, Stri
     let body = body.map_err(|_| format!("the request is too large: the limit is {CALL_MAX} bytes"));
     let body = body.map_err(refuse(StatusCode::PAYLOAD_TOO_LARGE))?;
     let signed = SignedRequest::check(node, &parts, &body).map_err(refuse(StatusCode::UNAUTHORIZED))?;
-    // `Operator::Key` only names the caller. Its rights are checked below.
     let by = Operator::Key(signed.key);
 
     // Another node may have changed the operator's rights a moment ago.
     node.read_changes().await.map_err(failed)?;
     let settings = node.snapshot();
-    // Every operator may `Look`, so `as_operator` is an error, with the reason, for any other caller. Such a caller is
-    // refused here, unless it may create invites.
+    // A caller who is not an operator is refused here, unless it may create invites.
     let as_operator = settings.may(by, Action::Look);
     if !settings.may_invite(by) {
         as_operator.clone().map_err(refuse(StatusCode::FORBIDDEN))?;
@@ -138,14 +130,14 @@ async fn answer(site: &Site, request: Request) -> Result<Json, (StatusCode, Stri
         return Err((StatusCode::UNAUTHORIZED, REPLAYED.into()));
     }
 
-    run_call(site, by, *call, &rpc)
+    execute(site, by, *call, &rpc)
         .await
         .map_err(refuse(StatusCode::OK))
 }
 
-/// Runs a call. Most methods that write become one `Change` of the settings, which is made at the end. The other
+/// Executes a call. Most methods that write become one `Change` of the settings, which is made at the end. The other
 /// methods return early.
-async fn run_call(
+async fn execute(
     site: &Site,
     by: Operator,
     call: Call,
@@ -160,7 +152,6 @@ async fn run_call(
         _ => None,
     };
     let needed = |index| parameter(index).ok_or_else(|| format!("`{method}` needs {} parameters", index + 1));
-    // The entry of a right is its holder, a space, and the role or method that is granted.
     let right = || Ok::<_, String>(format!("{} {}", needed(0)?, needed(1)?));
     // The methods that allow or deny an entry take the reason as their second parameter.
     let reason = parameter(1).unwrap_or_default();
@@ -181,7 +172,6 @@ async fn run_call(
         Call::AllowedKinds => return Ok(settings.decided_kinds(true).into()),
         Call::DeniedKinds => return Ok(settings.decided_kinds(false).into()),
         Call::Given => return Ok(given(&settings)),
-        // These methods list, create and delete invites. Listing takes no invite code.
         Call::Invites | Call::Invite | Call::Uninvite => {
             let code = if matches!(call, Call::Invites) {
                 String::new()
@@ -189,7 +179,6 @@ async fn run_call(
                 needed(0)?
             };
             let answer = node.extensions.membership.call(node, by, call, code).await;
-            // `done` only turns the error into its text.
             return answer.or_else(|error| done(Err::<(), _>(error)));
         }
         // Lists the events that users have reported, each with the reason of its first report. Reports whose target is
@@ -211,7 +200,6 @@ async fn run_call(
         }
         Call::Allow(subject) => Change::new(subject, needed(0)?, Some(Value::Allowed(reason))),
         Call::Deny(subject) => Change::new(subject, needed(0)?, Some(Value::Denied(reason))),
-        // Sets one of the relay's own texts, such as its name.
         Call::Describe(name) => Change::new(Subject::Relay, name, Some(Value::Text(needed(0)?))),
         Call::Role => {
             // The parameters are the role's id, name, description, colour and order. The name and the description are
@@ -230,7 +218,6 @@ async fn run_call(
             return done(node.change_with(by, change, style_records).await);
         }
         Call::DeleteRole => Change::new(Subject::Role, needed(0)?, None),
-        // `Give` adds a right, and `Take` removes one. A value of `None` clears an entry.
         Call::Give => Change::new(Subject::Right, right()?, Some(Value::Allowed(String::new()))),
         Call::Take => Change::new(Subject::Right, right()?, None),
     };

@@ -22,7 +22,6 @@ use crate::{
 
 /// Serves the metrics, but only to the relay's own network: they show when private messages arrive.
 pub(super) async fn page(State(site): State<Arc<Site>>, Extension(peer): Extension<Peer>) -> Response {
-    // The client has connected to the relay's TLS port.
     if peer.is_encrypted {
         return plain(
             StatusCode::NOT_FOUND,
@@ -51,12 +50,10 @@ pub(super) async fn page(State(site): State<Arc<Site>>, Extension(peer): Extensi
     MetricFamily::new(&mut text, "esker_leader", "1 if this node is the leader.").sample(&[], is_leader);
     levels(&mut text, &findings);
 
-    // Optional features append their own metrics: each panel of the console, such as that of the mirrors, and the
-    // interceptor, which serves file uploads.
-    for panel in &site.surface.panels {
+    for panel in &site.features.panels {
         panel.metrics(&mut text);
     }
-    if let Some(interceptor) = &site.surface.interceptor {
+    if let Some(interceptor) = &site.features.interceptor {
         interceptor.metrics(&mut text);
     }
     plain(StatusCode::OK, text)

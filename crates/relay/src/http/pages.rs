@@ -1,7 +1,6 @@
 //! The public pages: the NIP-11 document, the landing page, and the health checks.
 //!
-//! The NIP-11 document describes the relay. It includes the *epoch*, a number that identifies the store's change log,
-//! so that clients notice when the store was restored from a backup.
+//! The NIP-11 document includes the epoch, so that clients notice when the store was restored from a backup.
 
 use std::{sync::Arc, time::Duration};
 
@@ -35,8 +34,6 @@ pub(super) async fn document(site: &Site, request: Request, next: Next) -> Respo
             if let Some(response) = refuse_wrong_path(&site.node, request.uri()) {
                 return response;
             }
-            // The epoch is cached for a second, and the closure refreshes it. `known` is the expired entry, if there is
-            // one, which itself is `None` if no read has succeeded yet.
             let epoch = site.epoch.get(|known| refresh_epoch(site, known.flatten())).await;
             let mut response = with_type(
                 site.node.settings().document(epoch).to_string().into(),

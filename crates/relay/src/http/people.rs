@@ -45,8 +45,7 @@ impl People {
         self.0.get(&key).cloned().unwrap_or_else(|| short(key))
     }
 
-    /// The avatar and the name. Anybody can take any name, so the key stands beside it. `foreign` keeps the
-    /// name's text direction from reordering the text around it.
+    /// The avatar and the name. Anybody can take any name, so the key stands beside it.
     pub(crate) fn label(&self, key: PublicKey) -> Markup {
         html! {
             (avatar(key)) b { (foreign(&self.name(key))) }

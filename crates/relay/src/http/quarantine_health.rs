@@ -1,11 +1,4 @@
 //! The line of the health report about events that await deletion (RELAY-170).
-//!
-//! The relay hides some events before it deletes them. The *quarantine* keeps those for some days, so that they can be
-//! restored, and groups them in *cases*. A case comes from a ban, or from a *sudden removal*: many events became due
-//! for deletion at once, which suggests a changed retention rule or a wrong clock.
-//!
-//! Each ban and each sudden removal is stored as a numbered change of the relay's settings, and its case has the same
-//! number. A `Finding` is one line of the report, with a level, and optionally a remedy and a metric.
 
 use std::time::Duration;
 
@@ -18,7 +11,7 @@ use crate::{
     finding::{Finding, Level},
     node::Node,
     services::{moderation::cases, retention::Timeline},
-    settings::{Cause, Hold, Settings},
+    settings::{CaseState, Cause, Settings},
 };
 
 /// The name of this check in the report.
@@ -44,7 +37,7 @@ struct PendingCase {
 
 impl QuarantineCheck {
     /// Returns the last finding if it is still fresh. Otherwise it counts the cases anew.
-    pub(super) async fn run(&self, node: &Node) -> Result<Finding, Error> {
+    pub(super) async fn finding(&self, node: &Node) -> Result<Finding, Error> {
         let began = Instant::now();
         let last = self.0.lock().clone();
         if let Some((_, finding)) = last.filter(|(until, _)| began < *until) {
@@ -68,8 +61,8 @@ impl QuarantineCheck {
 /// The cases of bans and of sudden removals, the next to be deleted first.
 fn pending(settings: &Settings, cases: &[Case]) -> Vec<PendingCase> {
     let stored = &settings.stored;
-    // While the store has no free space, a ban hides its events without moving them into the quarantine. `deferred` has
-    // the numbers of those bans, and the history of changes has their event counts.
+    // While the store has no free space, a ban hides its events without moving them into the quarantine. The history
+    // has their counts.
     let unmoved = stored
         .deferred
         .keys()
@@ -80,9 +73,7 @@ fn pending(settings: &Settings, cases: &[Case]) -> Vec<PendingCase> {
 
     let mut pending = Vec::new();
     for (number, events) in moved.map(|case| (case.number, case.events)).chain(unmoved) {
-        // `Hold::Since` means that the case awaits deletion. Skip any other case, such as one that is being restored,
-        // or that an operator has asked to delete at once.
-        if let Hold::Since(since) = settings.hold(number) {
+        if let CaseState::Since(since) = settings.case_state(number) {
             let cause = stored.removals.get(&number).map(|removal| removal.cause);
             pending.push(PendingCase {
                 number,
@@ -107,7 +98,6 @@ async fn describe(node: &Node, cases: &[Case]) -> Result<Finding, Error> {
     for (group, reason) in [(&removals, "removed suddenly"), (&bans, "hidden by bans")] {
         if let Some(first) = group.first() {
             let events: u64 = group.iter().map(|case| case.events).sum();
-            // `deadline` says in words when the oldest case will be deleted.
             let when = deadline(node, first.since).await?;
             let start = if group.len() > 1 { ", starting" } else { "" };
             sentences.push(format!(
@@ -143,8 +133,8 @@ async fn hidden_files(node: &Node) -> Result<Option<String>, Error> {
     let timeline = Timeline::read(node).await?;
     let bans = settings.stored.history.iter().filter(|made| made.files > 0);
     let held: Vec<_> = bans
-        .filter_map(|made| match settings.hold(made.number) {
-            Hold::Since(since) if timeline.elapsed(since) < settings.undo_seconds() => {
+        .filter_map(|made| match settings.case_state(made.number) {
+            CaseState::Since(since) if timeline.elapsed(since) < settings.undo_seconds() => {
                 Some((since, made.files))
             }
             _ => None,

@@ -1,8 +1,5 @@
 //! The queries of the console's pages. Each reads a limited number of events, and only those that the operator
 //! could read as a client (RELAY-32).
-//!
-//! The *console* is the operators' web interface. A *room* is a NIP-29 group, which may be private. The *quarantine*
-//! holds the events that bans have hidden. An *offset* is an event's position in the store's change log.
 
 mod arrivals;
 mod dismissals;
@@ -44,7 +41,6 @@ pub(crate) struct ConsoleQueries<'r> {
 impl<'r> ConsoleQueries<'r> {
     pub(crate) fn new(relay: &'r Relay, operator: Operator) -> Self {
         let access = relay.node.settings().access(operator.key().as_slice());
-        // `with_reports` lets the operator see the reports (NIP-56) in every room that the operator can read.
         let visibility = relay.node.visibility(access.keys().clone()).with_reports();
         let store = visibility.clone().store();
         Self {
@@ -62,8 +58,7 @@ impl<'r> ConsoleQueries<'r> {
 
     /// Calls `visit` for each event that a filter finds. Only one page of events is in memory at a time.
     pub(crate) async fn each(&self, mut filter: Filter, mut visit: impl FnMut(Event)) -> Result<(), Error> {
-        // Each page waits for a permit in the same queue as clients' queries. `share` tracks this query's usage, so
-        // that the queue can be fair.
+        // Each page waits for a permit in the same queue as clients' queries.
         let share = Share::default();
         self.access.restrict(&mut filter);
         let mut pager = Pager::new((!filter.matches_nothing()).then(|| Query::new([filter])));
@@ -89,7 +84,6 @@ impl<'r> ConsoleQueries<'r> {
         let node = &self.relay.node;
         let mut people = People::default();
 
-        // `allows` is `Some(false)` for a banned key, and `None` if no operator has decided about it.
         let banned = keys
             .iter()
             .filter(|key| node.settings().stored.allows(Target::Author(**key)) == Some(false));
@@ -167,8 +161,7 @@ impl<'r> ConsoleQueries<'r> {
         Ok(found)
     }
 
-    /// Reads up to `events` events from the start of a *case*, the part of the quarantine with the hidden events of one
-    /// ban. Returns those that the operator may read.
+    /// Reads up to `events` events from the start of a case. Returns those that the operator may read.
     pub(crate) async fn examples(&self, case: i64, events: usize) -> Result<Vec<Event>, Error> {
         let Some(quarantine) = self.relay.node.store.quarantine() else {
             return Ok(Vec::new());

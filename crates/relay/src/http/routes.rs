@@ -1,15 +1,11 @@
 //! The routes of each relay, and the choice of a relay by the host that a request names (RELAY-09, 33).
 //!
-//! One server can host several relays. A `Site` is the HTTP state of one of them. Its `surface` has further routes:
-//! `routes` from optional features, and `mounted` from a program that embeds the relay. A `Peer` is the client of a
-//! connection, with the `permit` that counts it against the connection limits.
-//!
 //! A request passes these stages until one answers it:
 //!
 //! 1. `intercept`, for requests that are recognised by more than their path, such as WebSocket upgrades.
 //! 2. The routes with fixed paths.
 //! 3. `endpoint`, for the path of the relay's URL.
-//! 4. The `mounted` routes.
+//! 4. The routes that a program has [mounted](super::SiteFeatures::mounted).
 
 use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
@@ -73,7 +69,7 @@ impl Hosts {
 /// Builds the routes of a relay. The path of the relay's URL may contain anything, so requests that depend on it
 /// are matched by middleware instead of by a route.
 fn routes(site: &Arc<Site>) -> Router {
-    let mounted = site.surface.mounted.clone().fallback(response::not_served);
+    let mounted = site.features.mounted.clone().fallback(response::not_served);
     Router::new()
         .route("/", get(pages::landing))
         .route("/healthz", get(pages::health))
@@ -83,7 +79,7 @@ fn routes(site: &Arc<Site>) -> Router {
         .route("/figures", get(pages::figures))
         .merge(console::routes())
         .merge(versions::routes())
-        .merge(site.surface.routes.clone())
+        .merge(site.features.routes.clone())
         .method_not_allowed_fallback(response::not_served)
         .fallback_service(
             mounted
@@ -116,15 +112,13 @@ async fn intercept(
     }
 
     request.extensions_mut().insert(peer);
-    // A feature, such as file uploads, may take the request. `Err` gives back a request that is not for it.
-    if let Some(interceptor) = &site.surface.interceptor {
+    if let Some(interceptor) = &site.features.interceptor {
         request = match Arc::clone(interceptor).answer(&site, request) {
             Ok(answer) => return answer.await,
             Err(request) => *request,
         };
     }
 
-    // A *call* is a request to the relay management API (NIP-86).
     if management::is_call(&request) {
         return Box::pin(management::call(&site, request)).await;
     }
@@ -159,7 +153,6 @@ fn identify_client(site: &Site, peer: Peer, request: &Request) -> Result<Peer, (
         .proxies
         .client_behind(peer.client.address(), request.headers())
         .filter(|_| !peer.is_encrypted);
-    // `count_for` counts the connection for the client's own address, and fails at the limit for one address.
     if forwarded_address.is_some_and(|address| peer.permit.count_for(address).is_err()) {
         return Err((
             StatusCode::TOO_MANY_REQUESTS,

@@ -1,8 +1,4 @@
 //! The state that the routes of a relay share, and their view of a connection.
-//!
-//! A *feature* is an optional part of the relay, such as media uploads, hooks or mirrors. The HTTP server knows the
-//! features only through `SiteFeatures`. The *console* is the operators' web interface. The *health report* is a list
-//! of checks, with one line (a `Finding`) for each.
 
 use std::sync::Arc;
 
@@ -68,23 +64,18 @@ pub(crate) struct SiteFeatures {
 
 /// The state that every HTTP handler of one relay receives.
 pub(crate) struct Site {
-    /// This process's stores, settings and counters.
     pub(crate) node: Arc<Node>,
-    /// The state that the clients' connections share.
     pub(crate) relay: Arc<Relay>,
     /// The background services, whose statuses the pages show.
     pub(crate) services: Services,
-    /// The trusted reverse proxies.
     pub(crate) proxies: Proxies,
     /// The number of new events per hour, for the charts.
     pub(super) activity: Arc<Activity>,
-    /// The routes, pages and checks of optional features.
-    pub(super) surface: SiteFeatures,
+    pub(super) features: SiteFeatures,
     /// The compressors that all WebSocket connections share.
     pub(super) deflate: Arc<DeflatePool>,
-    /// The state that the health checks keep between requests, such as the last report.
     pub(super) health: Health,
-    /// The number that identifies the store's change log, as it was last read. A restore changes it.
+    /// The epoch as it was last read.
     pub(super) epoch: Cached<Option<u64>>,
     /// The cached key that signs the console's sessions. The number identifies the key's latest rotation at the time of
     /// loading, so that a later rotation invalidates the cache.
@@ -99,7 +90,7 @@ impl Site {
         services: Services,
         activity: Arc<Activity>,
         proxies: Proxies,
-        surface: SiteFeatures,
+        features: SiteFeatures,
         deflate: DeflatePool,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -108,7 +99,7 @@ impl Site {
             services,
             proxies,
             activity,
-            surface,
+            features,
             deflate: Arc::new(deflate),
             health: Health::default(),
             epoch: Cached::default(),
@@ -139,6 +130,5 @@ pub(crate) struct Peer {
     pub(super) is_inside: bool,
     /// True if the client connected to the TLS port, which is never behind a proxy.
     pub(super) is_encrypted: bool,
-    /// The connection's time limit, which each sign of progress restarts.
     pub(crate) progress: Arc<ProgressTimer>,
 }

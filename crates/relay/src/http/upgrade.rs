@@ -1,7 +1,4 @@
 //! The upgrade of an HTTP connection to a WebSocket.
-//!
-//! `Site` is the relay's state that all HTTP requests share. `Peer` has one connection's client, and its permit, which
-//! counts the connection and its memory against the relay's limits.
 
 use std::sync::Arc;
 
@@ -36,7 +33,6 @@ pub(super) fn websocket(site: &Arc<Site>, peer: &Peer, request: &mut Request) ->
         _ if let Some(response) = refuse_wrong_path(&site.node, request.uri()) => response,
         Ok(handshake) => {
             let upgrade = hyper::upgrade::on(request);
-            // If compression was negotiated, `deflate` has its parameters and the response header that confirms them.
             let agreed = handshake.deflate.as_ref();
             let deflate = agreed.map(|(agreement, _)| Deflating::new(Arc::clone(&site.deflate), *agreement));
             tokio::spawn(serve(Arc::clone(site), peer.clone(), upgrade, deflate));
@@ -69,13 +65,13 @@ async fn serve(site: Arc<Site>, peer: Peer, upgrade: OnUpgrade, deflate: Option<
     let settings = WebSocketOptions {
         message_max: relay.limits.message_bytes,
         deflate,
-        stall: relay.limits.stall_timeout(),
-        message: relay.limits.message_timeout(),
+        stall_timeout: relay.limits.stall_timeout(),
+        message_timeout: relay.limits.message_timeout(),
         account: Arc::clone(peer.permit.account()),
     };
 
     let (source, sink) = websocket::split(parts.io.into_inner(), parts.read_buf, settings);
-    connection::run(relay, peer.client, peer.permit.account(), source, sink).await;
+    connection::serve(relay, peer.client, peer.permit.account(), source, sink).await;
     // The permit counts the connection against the relay's limits, so it is held until the WebSocket has ended.
     drop(peer.permit);
 }

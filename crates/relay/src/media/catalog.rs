@@ -1,4 +1,4 @@
-//! The metadata of uploaded files (RELAY-143). Each change takes one write turn, a transaction that excludes other writers.
+//! The metadata of uploaded files (RELAY-143). Each change takes one write turn.
 //! The records are JSON blobs:
 //!
 //! | name | content |
@@ -10,9 +10,7 @@
 //! | `media.usage` | the [`Usage`] |
 //! | `media.loose` | the [`Unreferenced`] bytes |
 //!
-//! A file's *bytes* are kept apart from these records, in a folder or a bucket, under a random name. Its *owners* are
-//! the keys that have uploaded it. A *tombstone* records that an owner's upload was deleted, so that restoring or
-//! merging a backup does not bring it back. A *loss* records that an upload was lost by accident, and may come back.
+//! A file's *bytes* are kept apart from these records, in the [`Storage`](super::Storage), under a random name.
 //!
 //! # Invariants
 //!
@@ -42,8 +40,7 @@ pub(super) const UNREFERENCED: &str = "media.loose";
 /// The number of latest uploads that the console lists.
 const LATEST: usize = 30;
 
-/// The most files that one turn removes.
-const SLICE: usize = 100;
+const FILES_PER_TURN: usize = 100;
 
 /// The record of a stored file. The file's SHA-256 is part of the record's name.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -64,9 +61,30 @@ pub(super) struct File {
     pub(super) owners: BTreeMap<String, i64>,
 }
 
-/// An entry of an owner's list: the file's hash, its size, and the time of the upload.
+/// An entry of an owner's list, which is stored as an array.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct OwnedFile(pub(super) String, pub(super) u64, pub(super) i64);
+#[serde(from = "(String, u64, i64)", into = "(String, u64, i64)")]
+pub(super) struct OwnedFile {
+    pub(super) hash: String,
+    pub(super) size: u64,
+    pub(super) uploaded_at: i64,
+}
+
+impl From<(String, u64, i64)> for OwnedFile {
+    fn from((hash, size, uploaded_at): (String, u64, i64)) -> Self {
+        Self {
+            hash,
+            size,
+            uploaded_at,
+        }
+    }
+}
+
+impl From<OwnedFile> for (String, u64, i64) {
+    fn from(file: OwnedFile) -> Self {
+        (file.hash, file.size, file.uploaded_at)
+    }
+}
 
 /// The number and the total size of all files.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -94,13 +112,14 @@ pub(super) struct Reservation {
     pub(super) heartbeat: Option<u32>,
 }
 
-/// Returns the name of the tombstone for an owner's upload of a file. The name reveals neither the hash nor the owner,
-/// because it outlives a request to vanish, with which an author has their data deleted.
+/// Returns the name of a *tombstone*, which records that an owner's upload was deleted, so that no backup brings it
+/// back. The name reveals neither the hash nor the owner, because it outlives a request to vanish.
 pub(super) fn tombstone(hash: &str, owner: &str) -> String {
     format!("{TOMBSTONES}{}", digest(hash, owner))
 }
 
-/// The name of the record that an owner's file was lost, and not deleted. The owner is `None` if the file's record was unreadable.
+/// The name of the record that an owner's file was lost by accident, and may come back. The owner is `None` if the
+/// file's record was unreadable.
 pub(super) fn loss(hash: &str, owner: Option<&str>) -> String {
     format!("{LOSSES}{}", digest(hash, owner.unwrap_or_default()))
 }
@@ -134,7 +153,7 @@ pub(super) async fn count(node: &Node, target: Target) -> Result<u64, Error> {
     Ok(match target {
         Target::Author(key) => {
             let mut count = 0;
-            for OwnedFile(hash, ..) in owned(node, &key.to_string()).await? {
+            for OwnedFile { hash, .. } in owned(node, &key.to_string()).await? {
                 count += u64::from(
                     file(node, &hash)
                         .await?
@@ -265,10 +284,10 @@ impl<'n> CatalogEdit<'n> {
         }
 
         // Update the lists of the owners who leave, and of those who join.
-        let earlier = before.map_or_default(|before| before.owners);
-        for (owner, at) in &earlier {
+        let earlier_owners = before.map_or_default(|before| before.owners);
+        for (owner, at) in &earlier_owners {
             if !file.owners.contains_key(owner) {
-                self.owned(owner).await?.retain(|owned| owned.0 != hash);
+                self.owned(owner).await?.retain(|owned| owned.hash != hash);
                 if self.leaves_tombstones {
                     save(&mut self.turn, &tombstone(hash, owner), Some(at)).await?;
                 } else {
@@ -279,11 +298,13 @@ impl<'n> CatalogEdit<'n> {
         for (owner, at) in file
             .owners
             .iter()
-            .filter(|(owner, _)| !earlier.contains_key(*owner))
+            .filter(|(owner, _)| !earlier_owners.contains_key(*owner))
         {
-            self.owned(owner)
-                .await?
-                .push(OwnedFile(hash.to_owned(), file.size, *at));
+            self.owned(owner).await?.push(OwnedFile {
+                hash: hash.to_owned(),
+                size: file.size,
+                uploaded_at: *at,
+            });
         }
 
         // Add the new version.
@@ -295,8 +316,7 @@ impl<'n> CatalogEdit<'n> {
         } else {
             self.usage.latest.retain(|latest| latest != hash);
         }
-        // A file without earlier owners is a new upload.
-        if earlier.is_empty() {
+        if earlier_owners.is_empty() {
             self.usage.latest.push(hash.to_owned());
             self.usage
                 .latest
@@ -311,17 +331,17 @@ impl<'n> CatalogEdit<'n> {
     pub(super) async fn disown(
         &mut self,
         hash: &str,
-        test: impl Fn(&str) -> bool,
+        is_removed: impl Fn(&str) -> bool,
     ) -> Result<Option<File>, TurnError> {
         let Some(mut file) = self
             .file(hash)
             .await?
-            .filter(|file| file.owners.keys().any(|owner| test(owner)))
+            .filter(|file| file.owners.keys().any(|owner| is_removed(owner)))
         else {
             return Ok(None);
         };
 
-        file.owners.retain(|owner, _| !test(owner));
+        file.owners.retain(|owner, _| !is_removed(owner));
         self.set(hash, &file).await?;
         Ok(Some(file))
     }
@@ -374,10 +394,10 @@ pub(super) async fn disown_all(node: &Node, owner: &str, until: i64) -> Result<(
     }
 
     let mut files = owned(node, owner).await?;
-    files.retain(|OwnedFile(_, _, at)| *at <= until);
-    for slice in files.chunks(SLICE) {
+    files.retain(|file| file.uploaded_at <= until);
+    for slice in files.chunks(FILES_PER_TURN) {
         let mut edit = CatalogEdit::begin(node).await?;
-        for OwnedFile(hash, ..) in slice {
+        for OwnedFile { hash, .. } in slice {
             edit.disown(hash, |key| key == owner).await?;
         }
         edit.commit().await?;

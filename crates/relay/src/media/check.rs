@@ -1,16 +1,9 @@
 //! Compares the files' records with each other, and with the storage (RELAY-148).
 //!
-//! This is the part of `esker check` for uploaded files. Each file has a *record* in the store, and its *bytes* under a
-//! random name in a folder or a bucket. The owners' lists of files and the usage (the total count and size) are
-//! *derived* from the records, and can be rebuilt. *Unreferenced* bytes belong to a running upload or await removal.
-//! *Stray* bytes are unknown to the store. A file is identified by its SHA-256 *hash*, and its *owners* are the keys
-//! that have uploaded it.
+//! The owners' lists and the usage are derived from the files' records, and can be rebuilt. *Stray* bytes are unknown
+//! to the store. To *give up* a file (`--set-aside`) is to remove its record.
 //!
-//! The store keeps all this as named JSON blobs: `FILES` and a hash name a file's record, `OWNERS` and a key name an
-//! owner's list, `USAGE` has the usage, and `UNREFERENCED` lists the unreferenced bytes.
-//!
-//! To *give up* a file (`--set-aside`) is to remove its record. The relay may run during the check, so each step allows
-//! for concurrent uploads and deletions. A *turn* is a transaction that excludes other writers.
+//! The relay may run during the check, so each step allows for concurrent uploads and deletions.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -58,10 +51,8 @@ pub struct FileCheck {
     pub sets_aside: bool,
 }
 
-/// The state derived from the file records.
 #[derive(Default)]
 struct DerivedRecords {
-    /// The number and the total size of the files.
     usage: Usage,
     /// The owners' lists, by the names of their records.
     owners: BTreeMap<String, Vec<OwnedFile>>,
@@ -188,9 +179,7 @@ async fn check_lost(
                 continue;
             }
 
-            // A tombstone marks an upload as deleted, so that no backup brings it back. This file was only lost, so it
-            // gets none. Taking the file from all its owners removes its record, and lists its bytes as unreferenced.
-            // They are taken off that list again, so that the relay does not remove them.
+            // The file was only lost, so it gets no tombstone, and the relay must not remove its bytes.
             edit.leaves_tombstones = false;
             edit.disown(&hash, |_| true).await?;
             edit.unreferenced.remove(&name);
@@ -227,7 +216,11 @@ impl DerivedRecords {
             self.owners
                 .entry(format!("{OWNERS}{owner}"))
                 .or_default()
-                .push(OwnedFile(hash.to_owned(), file.size, at));
+                .push(OwnedFile {
+                    hash: hash.to_owned(),
+                    size: file.size,
+                    uploaded_at: at,
+                });
         }
         self.names.insert(file.name);
     }
@@ -251,22 +244,21 @@ async fn fault_of(storage: &Storage, hash: &str, file: &File, reads: bool) -> io
 
 /// Compares the derived records with what the files imply, and rebuilds them if asked to.
 ///
-/// `usage` is the record from before the files were read. If it has changed since, the relay has changed files during the
-/// check, and differences mean nothing.
+/// If the usage has changed since the files were read, the relay has changed files during the check, and differences
+/// mean nothing.
 async fn check_records(
     node: &Node,
     expected: &DerivedRecords,
-    usage: Option<Vec<u8>>,
+    usage_before: Option<Vec<u8>>,
     options: FileCheck,
 ) -> Result<Vec<Problem>> {
-    // Sorts a list by the time of upload (field 2), and then by hash (field 0).
     let sorted = |mut owned: Vec<OwnedFile>| {
-        owned.sort_by(|a, b| (a.2, &a.0).cmp(&(b.2, &b.0)));
+        owned.sort_by(|a, b| (a.uploaded_at, &a.hash).cmp(&(b.uploaded_at, &b.hash)));
         owned
     };
 
-    // `wrong` ends up with the owners' lists that differ, each with its correct content. `None` is a list that must not exist.
-    let mut wrong: BTreeMap<_, _> = expected
+    // The correct content of each owner's list that differs. `None` is a list that must not exist.
+    let mut corrections: BTreeMap<_, _> = expected
         .owners
         .iter()
         .map(|(name, owned)| (name.clone(), Some(sorted(owned.clone()))))
@@ -274,15 +266,15 @@ async fn check_records(
     let mut records = Records::new(&*node.store, OWNERS);
     while let Some(page) = records.next().await? {
         for (name, record) in page {
-            let right = wrong.remove(&name).flatten();
+            let right = corrections.remove(&name).flatten();
             if right.is_none() || serde_json::from_slice(&record).ok().map(sorted) != right {
-                wrong.insert(name, right);
+                corrections.insert(name, right);
             }
         }
     }
 
     // The stored sums must match the files. A missing record means zero, and an unreadable one never matches.
-    let stored = usage
+    let stored = usage_before
         .as_ref()
         .map_or(Some(Usage::default()), |usage| serde_json::from_slice(usage).ok());
     let is_counted =
@@ -306,7 +298,7 @@ async fn check_records(
         turn.commit().await?;
     }
 
-    if wrong.is_empty() && is_counted && !is_unreferenced_damaged {
+    if corrections.is_empty() && is_counted && !is_unreferenced_damaged {
         return Ok(problems);
     }
 
@@ -316,12 +308,12 @@ async fn check_records(
     } else {
         None
     };
-    if node.store.log().state_of(USAGE.to_owned()).await? != usage {
+    if node.store.log().state_of(USAGE.to_owned()).await? != usage_before {
         return Ok(problems);
     }
 
     if let Some(mut turn) = turn.take() {
-        for (name, owned) in &wrong {
+        for (name, owned) in &corrections {
             catalog::save(&mut turn, name, owned.as_ref()).await?;
         }
         if is_unreferenced_damaged {

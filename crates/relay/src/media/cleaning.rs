@@ -1,7 +1,6 @@
 //! Removes the metadata of pictures that are uploaded to `/media`, within a fixed amount of memory (RELAY-177).
 //!
-//! `/media` is the Blossom endpoint at which a server may process a file, whereas `/upload` stores it unchanged. A
-//! *spool* is the local file that holds an upload until it is stored.
+//! `/media` is the Blossom endpoint at which a server may process a file, whereas `/upload` stores it unchanged.
 
 use std::{
     collections::HashMap,
@@ -17,7 +16,7 @@ use tokio::{
 };
 
 use super::{
-    FileRefusal, Media, RefusalReason,
+    FileRefusal, Media, RefusalReason, StorageAction,
     spooling::{SpoolWriter, SpooledFile},
     storage::{Sink, Spool},
     types::UNKNOWN,
@@ -71,7 +70,7 @@ impl Media {
         original: Spool,
         name: &str,
     ) -> Result<(SpooledFile, &'static str), FileRefusal> {
-        let failed = |error| self.failed("write", &error);
+        let failed = |error| self.failed(StorageAction::Write, &error);
         let _guards = self.cleaning.acquire(author).await;
 
         let picture = original.read_all().await.map_err(failed)?;

@@ -1,8 +1,6 @@
 //! Serves an uploaded file, or a range of it, to a client that may read it (RELAY-144, 145).
 //!
-//! A file is known by its SHA-256, and its *owners* are the keys that have uploaded it. If the relay limits its
-//! readers, a client needs a *token*, a signed event that authorises the request. The option `by_link` exempts all
-//! files or the encrypted ones, so that knowing the link is enough to read them.
+//! If the relay limits its readers, a client needs a [`Token`], unless [`ByLink`] exempts the file.
 
 use std::{
     ops::Range,
@@ -26,7 +24,7 @@ use hyper::{
 };
 
 use super::{
-    ByLink, FileRefusal, Media, RefusalReason, cache,
+    ByLink, FileRefusal, Media, RefusalReason, StorageAction, cache,
     catalog::{self, File},
     routes::peer_of,
     storage::CHUNK,
@@ -46,7 +44,7 @@ const PUBLIC: &str = "public, max-age=86400, immutable";
 const PRIVATE: &str = "private, max-age=86400, immutable";
 
 /// Returns `true` if an operator has banned this hash. A hash has the form of an event's id, so its ban is stored as
-/// that of an event. `case_of` finds the ban's number.
+/// that of an event.
 pub(super) fn is_blocked(settings: &Settings, hash: &str) -> bool {
     EventId::from_hex(hash).is_some_and(|id| settings.stored.case_of(Target::Event(id)).is_some())
 }
@@ -68,14 +66,13 @@ impl Media {
     ) -> Result<Response, FileRefusal> {
         let file = catalog::file(node, hash).await?;
         let settings = node.snapshot();
-        // Serve nothing while a stored setting is damaged, because it might be a ban. `&[]` is a client without keys.
+        // Serve nothing while a stored setting is damaged, because it might be a ban.
         settings
             .check_readable(&[])
             .map_err(|reason| FileRefusal::new(RefusalReason::Unavailable, reason))?;
         let file = file.filter(|file| !is_hidden(&settings, hash, file));
 
-        // The arguments of `may_read` are the client's keys and its filters, of which a download has none.
-        let is_public = settings.may_read(&[], &[]).is_ok();
+        let is_public = settings.may_read_anonymously().is_ok();
         let is_by_link = match self.options.by_link {
             ByLink::All => true,
             ByLink::Encrypted => file.as_ref().is_some_and(|file| file.is_encrypted),
@@ -110,7 +107,7 @@ impl Media {
     ) -> Result<Response, FileRefusal> {
         // A file never changes, so its hash is its entity tag.
         let tag = format!("\"{hash}\"");
-        // `KeepAlive` keeps the connection open, because the client is likely to ask for more files.
+        // The client is likely to ask for more files.
         let mut response = Response::builder()
             .extension(KeepAlive)
             .header(ETAG, &tag)
@@ -128,12 +125,11 @@ impl Media {
                 .header(CONTENT_SECURITY_POLICY, "sandbox; default-src 'none'");
         }
 
-        // True if the client has the file in its cache.
-        let is_known = header_text(&request.headers, IF_NONE_MATCH)
+        let is_cached_by_client = header_text(&request.headers, IF_NONE_MATCH)
             .is_some_and(|known| known == "*" || known.contains(&tag));
         // The bytes to send, or `None` if the response describes no content.
         let range = match requested_range(&request.headers, &tag, file.size) {
-            _ if is_known => {
+            _ if is_cached_by_client => {
                 response = response.status(StatusCode::NOT_MODIFIED);
                 None
             }
@@ -167,13 +163,13 @@ impl Media {
         }
         response
             .body(body)
-            .map_err(|error| self.failed("describe", &std::io::Error::other(error)))
+            .map_err(|error| self.failed(StorageAction::Describe, &std::io::Error::other(error)))
     }
 
     /// Streams a range of a file.
     ///
-    /// An HTTP exchange has a time limit that counts from its last progress. `progress.suspend` stops that limit while
-    /// the relay waits for its storage, and `progress.note` restarts it. So only a slow client can time out.
+    /// The exchange's time limit is suspended while the relay waits for its storage, so only a slow client can time
+    /// out.
     async fn body(
         self: &Arc<Self>,
         request: &Parts,
@@ -181,7 +177,6 @@ impl Media {
         file: &File,
         range: Range<u64>,
     ) -> Result<Body, FileRefusal> {
-        // The state of the client's connection.
         let peer = peer_of(request).clone();
         peer.progress.suspend();
         let opened = cache::read(&self.storage, file, range).await;

@@ -1,11 +1,7 @@
 //! Tells running uploads from those of a node that has crashed (RELAY-176).
 //!
-//! A running upload has a *reservation* in the store, which holds its share of the quotas. Its node keeps writing a new
-//! random number, the *heartbeat*, into that reservation. The leader, the one node that cleans up, treats an upload as
-//! abandoned once its heartbeat has stopped changing.
-//!
-//! `Unreferenced` lists, by name, the stored bytes that no file refers to. An entry with a reservation is a running
-//! upload, and one with `None` awaits removal. A `CatalogEdit` is a transaction that can change this list.
+//! The node of a running upload keeps writing a new random number, the *heartbeat*, into its reservation. The leader
+//! treats an upload as abandoned once its heartbeat has stopped changing.
 
 use std::{collections::HashMap, time::Duration};
 

@@ -1,21 +1,10 @@
 //! The background work for uploaded files (RELAY-143, 146).
 //!
-//! A file's record is in the *store*, the database that all nodes share. Its *bytes* are in the *storage*, which is a
-//! folder or a bucket.
-//!
 //! - Each node renews the reservations of its running uploads, and probes the storage for the health report.
 //! - The leader removes the bytes that no file refers to, and the files of bans that can no longer be undone.
 //!
 //! Bytes are removed in three steps, so that a crash or a late upload does no harm. One commit cancels their reservation,
 //! after which no upload can store them. Then they leave the storage, and a second commit removes their entry.
-//!
-//! The store lists all *unreferenced* bytes by their names in the storage. An entry with a *reservation* belongs to a
-//! running upload, and any other entry awaits removal. The *leader* is the one node that does the shared work. A
-//! *probe* stores and removes an empty file. The *alarm* is `Media::failure`, the storage's latest failure, which the
-//! health report shows for `FAILURE_SHOWN`. `Media::failed` raises it.
-//!
-//! A node renews a reservation by writing a *heartbeat* into it. The leader's `HeartbeatMonitor` notices heartbeats
-//! that have stopped, which means that the uploading node has crashed.
 
 use std::{collections::HashSet, io, sync::Arc, time::Duration};
 
@@ -23,7 +12,7 @@ use esker_events::TurnError;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    FAILURE_SHOWN, Media, StorageFailure,
+    FAILURE_SHOWN, Media, StorageAction, StorageFailure,
     catalog::{self, CatalogEdit, Reservation},
     heartbeat::{HEARTBEAT_INTERVAL, HeartbeatMonitor},
     upload::UPLOAD_SECONDS_MAX,
@@ -31,7 +20,7 @@ use super::{
 use crate::{
     node::Node,
     services::{Service, ServiceError, retention::Timeline},
-    settings::{Hold, Target},
+    settings::{CaseState, Target},
 };
 
 /// The time between two checks of the unreferenced bytes.
@@ -43,17 +32,18 @@ const BAN_POLL_INTERVAL: Duration = Duration::from_mins(10);
 /// The time between two checks of the usage, and between two log entries about a storage that fails.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The most entries of unreferenced bytes that one commit removes.
-const SLICE: usize = 100;
+const REMOVALS_PER_COMMIT: usize = 100;
 
 impl Media {
     /// Returns two background services: one for every node, and one for the leader.
     pub(crate) fn services(self: &Arc<Self>) -> [Service; 2] {
         let watching = Arc::clone(self);
-        let tidying = Arc::clone(self);
+        let removing = Arc::clone(self);
         [
             Service::on_every_node("files", move |node| Arc::clone(&watching).watch(node)),
-            Service::on_leader("removal of files", move |node| Arc::clone(&tidying).tidy(node)),
+            Service::on_leader("removal of files", move |node| {
+                Arc::clone(&removing).remove_unwanted(node)
+            }),
         ]
     }
 
@@ -88,16 +78,14 @@ impl Media {
 
     /// Keeps the health report up to date, so that it names wrong keys, rights or folders before a client meets them.
     async fn watch_storage(&self, node: &Node) -> Result<(), ServiceError> {
-        // True if the last probe succeeded.
-        let mut works = false;
+        let mut last_probe_worked = false;
         loop {
             let usage = catalog::usage(node).await?;
             self.usage.lock().clone_from(&usage);
 
             // Probe the storage until it accepts a write. Then read one recent upload as a sample.
-            // `false` says that no probe has just succeeded.
-            works = works || self.probe(false).await;
-            if let Some(hash) = usage.latest.first().filter(|_| works)
+            last_probe_worked = last_probe_worked || self.probe(false).await;
+            if let Some(hash) = usage.latest.first().filter(|_| last_probe_worked)
                 && let Err(error) = self.try_reading(node, hash).await
             {
                 self.failed_to_read(hash, &io::Error::other(error));
@@ -107,16 +95,14 @@ impl Media {
             let due = Instant::now() + MONITOR_INTERVAL;
             while Instant::now() < due {
                 sleep(POLL_INTERVAL).await;
-                if !works || self.has_outage() {
-                    works = self.probe(works).await;
+                if !last_probe_worked || self.has_outage() {
+                    last_probe_worked = self.probe(last_probe_worked).await;
                 }
                 self.retry_unreadable(node).await;
             }
         }
     }
 
-    /// Returns `true` if the latest failure is one that a successful probe would end. That excludes failures to read,
-    /// and failures that only a real upload can disprove, such as a full disk.
     fn has_outage(&self) -> bool {
         self.failure
             .lock()
@@ -124,36 +110,34 @@ impl Media {
             .is_some_and(StorageFailure::is_outage)
     }
 
-    /// Tries to write to the storage, raises or ends the alarm, and returns whether it worked. `worked_before` is the
-    /// result of the previous probe.
+    /// Tries to write to the storage, notes or ends a failure, and returns whether it worked.
     async fn probe(&self, worked_before: bool) -> bool {
         let Err(error) = self.storage.probe().await else {
             let mut latest = self.failure.lock();
             if let Some(failure) = latest.as_mut() {
                 // If an upload has failed between two successful probes, the storage may be refusing only files with
-                // content. `needs_upload` then keeps the alarm until an upload succeeds.
-                failure.needs_upload |= worked_before && failure.is_of_writing;
+                // content.
+                failure.needs_upload |= worked_before && failure.action == StorageAction::Write;
             }
             latest.take_if(|failure| failure.is_outage());
             return true;
         };
 
-        // Raising the alarm also logs an error, so a recent alarm is not raised again.
+        // Noting a failure also logs it, so a recent one is not noted again.
         let failed_at = self.failure.lock().as_ref().map(|failure| failure.at);
         if failed_at.is_none_or(|at| at.elapsed() >= MONITOR_INTERVAL) {
-            self.failed("write", &error);
+            self.failed(StorageAction::Write, &error);
         }
         false
     }
 
-    /// Ends the alarm about reading once each file that has failed is readable or deleted (RELAY-173).
+    /// Ends a failure to read once each file that has failed is readable or deleted (RELAY-173).
     async fn retry_unreadable(&self, node: &Node) {
         let failed_at = self.failure.lock().as_ref().map(|failure| failure.at);
         if failed_at.is_none_or(|at| at.elapsed() >= FAILURE_SHOWN) {
             return;
         }
 
-        // `unreadable` has the hashes of the files whose reads have failed.
         let hashes = self.unreadable.lock().clone();
         for hash in hashes {
             if self.try_reading(node, &hash).await.is_err() {
@@ -162,10 +146,10 @@ impl Media {
             self.unreadable.lock().remove(&hash);
         }
 
-        // An alarm that was raised during these reads has another time, and stays.
+        // A failure that was noted during these reads has another time, and stays.
         self.failure
             .lock()
-            .take_if(|failure| failure.is_of_reading && Some(failure.at) == failed_at);
+            .take_if(|failure| failure.action == StorageAction::Read && Some(failure.at) == failed_at);
     }
 
     /// Fails if a file's record or last byte cannot be read, unless the file was deleted meanwhile.
@@ -184,17 +168,15 @@ impl Media {
     }
 
     /// The leader's loop. A change of the settings may have made a ban final, so it triggers a check of the bans.
-    async fn tidy(self: Arc<Self>, node: Arc<Node>) -> Result<(), ServiceError> {
-        // `swaps` reports each change of the settings.
+    async fn remove_unwanted(self: Arc<Self>, node: Arc<Node>) -> Result<(), ServiceError> {
         let mut swaps = node.swaps();
-        // The numbers of the bans whose files are already deleted.
-        let mut settled = HashSet::new();
+        let mut finished_cases = HashSet::new();
         let mut bans_due = Instant::now();
         let mut monitor = HeartbeatMonitor::default();
 
         loop {
             if bans_due <= Instant::now() {
-                carry_out_bans(&node, &mut settled).await?;
+                carry_out_bans(&node, &mut finished_cases).await?;
                 bans_due = Instant::now() + BAN_POLL_INTERVAL;
             }
             while self.remove_slice(&node, &mut monitor).await? {}
@@ -223,7 +205,7 @@ impl Media {
             .into_iter()
             .filter(|(name, upload)| is_over(upload) || monitor.has_timed_out(name))
             .map(|(name, _)| name)
-            .take(SLICE)
+            .take(REMOVALS_PER_COMMIT)
             .collect();
 
         if names.is_empty() {
@@ -239,7 +221,7 @@ impl Media {
             self.storage
                 .remove(name)
                 .await
-                .inspect_err(|error| drop(self.failed("remove", error)))?;
+                .inspect_err(|error| drop(self.failed(StorageAction::Remove, error)))?;
         }
 
         let mut edit = CatalogEdit::begin(node).await?;
@@ -267,39 +249,30 @@ impl Media {
 /// Cancels reservations, so that no upload can store their bytes any more. Returns the names that are still unreferenced.
 async fn cancel_reservations(node: &Node, mut names: Vec<String>) -> Result<Vec<String>, TurnError> {
     let mut edit = CatalogEdit::begin(node).await?;
-    // `take` clears the reservation, and leaves the entry in place.
     names.retain(|name| edit.unreferenced.get_mut(name).map(Option::take).is_some());
     edit.commit().await?;
     Ok(names)
 }
 
-/// Deletes the files of each ban that can no longer be undone. `settled` has the numbers of the bans that are done.
-///
-/// A ban at first only hides files, so that an operator can undo it. Bans are part of the settings.
-async fn carry_out_bans(node: &Node, settled: &mut HashSet<i64>) -> Result<(), ServiceError> {
-    // Load the bans and undos that other nodes have stored.
+/// Deletes the files of each ban that can no longer be undone. Until then, a ban only hides them.
+async fn carry_out_bans(node: &Node, finished_cases: &mut HashSet<i64>) -> Result<(), ServiceError> {
     node.read_changes().await?;
-    // The timeline measures how long the relay has run since a given time.
     let timeline = Timeline::read(node).await?;
     let bans = node.snapshot();
 
     for (&case, ban) in &bans.stored.bans {
         // Take a new snapshot for each ban, because an operator may undo a ban while this loop runs.
         let settings = node.snapshot();
-        // A ban is final if an operator has asked to delete what it hid (`Purged`), or if the relay has run for the
-        // whole undo period since the ban. `case` is the ban's number.
-        let is_final = match settings.hold(case) {
-            Hold::Purged => settings.stored.bans.contains_key(&case),
-            Hold::Since(since) => timeline.elapsed(since) >= settings.undo_seconds(),
-            Hold::Unknown | Hold::Lifted => false,
+        let is_final = match settings.case_state(case) {
+            CaseState::Purged => settings.stored.bans.contains_key(&case),
+            CaseState::Since(since) => timeline.elapsed(since) >= settings.undo_seconds(),
+            CaseState::Unknown | CaseState::Lifted => false,
         };
-        if !is_final || settled.contains(&case) {
+        if !is_final || finished_cases.contains(&case) {
             continue;
         }
 
-        // To *disown* is to remove an owner from a file. A file without owners is deleted.
         match ban.target {
-            // `i64::MAX` includes the uploads of any time.
             Target::Author(key) => catalog::disown_all(node, &key.to_string(), i64::MAX).await?,
             // A file is banned like an event, with its hash as the id.
             Target::Event(id) if catalog::count(node, ban.target).await? > 0 => {
@@ -309,7 +282,7 @@ async fn carry_out_bans(node: &Node, settled: &mut HashSet<i64>) -> Result<(), S
             }
             Target::Event(_) => {}
         }
-        settled.insert(case);
+        finished_cases.insert(case);
     }
     Ok(())
 }
@@ -331,7 +304,7 @@ mod tests {
             storage::new_name,
             upload_request::{Endpoint, UploadRequest},
         },
-        settings::{Fixed, Rules, Settings},
+        settings::{FixedSettings, Rules, Settings},
     };
 
     fn media_in(folder: &Path) -> Arc<Media> {
@@ -350,7 +323,7 @@ mod tests {
 
     fn new_node() -> Arc<Node> {
         let store = Arc::new(MemoryStore::open(Options::default()));
-        Node::in_memory(store, Settings::new(Fixed::default(), Rules::default()))
+        Node::in_memory(store, Settings::new(FixedSettings::default(), Rules::default()))
     }
 
     fn request() -> UploadRequest {
@@ -418,13 +391,13 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let media = media_in(folder.path());
         for (action, worked_before, stays) in [
-            ("write", false, false),
-            ("remove", true, false),
-            ("write", true, true),
+            (StorageAction::Write, false, false),
+            (StorageAction::Remove, true, false),
+            (StorageAction::Write, true, true),
         ] {
             media.failed(action, &io::ErrorKind::ConnectionReset.into());
             assert!(media.probe(worked_before).await);
-            assert_eq!(media.failure.lock().is_some(), stays, "{action}");
+            assert_eq!(media.failure.lock().is_some(), stays, "{action:?}");
             assert!(!media.has_outage());
         }
     }

@@ -1,7 +1,4 @@
 //! Gives another folder the bytes of a store's files, for a backup, a restore or a copy (RELAY-147).
-//!
-//! The store has only a *record* of each uploaded file, which is keyed by the file's SHA-256. The record gives the
-//! size, and the random name under which the bytes lie in a folder.
 
 use std::{
     fs,

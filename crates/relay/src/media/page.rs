@@ -9,7 +9,7 @@ use maud::{Markup, html};
 
 use super::{
     FileRefusal, Media,
-    catalog::{self, FILES, OwnedFile, Records},
+    catalog::{self, FILES, Records},
     routes::parse_hash,
 };
 use crate::{
@@ -70,7 +70,7 @@ impl Media {
             let mut owned = catalog::owned(&console.site.node, &owner.to_string()).await?;
             owned.reverse();
             let (shown, pages) = paged(&console, "page", &owned, ROWS);
-            let hashes: Vec<_> = shown.iter().map(|OwnedFile(hash, ..)| hash.clone()).collect();
+            let hashes: Vec<_> = shown.iter().map(|file| file.hash.clone()).collect();
             let files = file_list(&console, &hashes, "No files.").await?;
             let people = console.queries().people(vec![owner]).await?;
             let body = html! { p { "Uploaded by " (people.link(owner)) ", the newest first." } div.card #page { (files) (pages) } };

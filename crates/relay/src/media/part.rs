@@ -1,15 +1,7 @@
-//! Includes the records of uploaded files in operations on the whole relay: copying, restoring, merging, and deleting
-//! the data of an author who has asked to *vanish* (NIP-62). See RELAY-146 and RELAY-147.
+//! Includes the records of uploaded files (`catalog.rs`) in copies, restores and merges, and forgets the files of
+//! vanished authors (RELAY-146, 147). The files' bytes are not copied here.
 //!
-//! Each feature implements `Part` for its stored data, and `Copier` to copy that data from a *source* store to a
-//! *target* store. A `Node` gives access to one store.
-//!
-//! - A *record* is a *blob*, a named value in the store, that describes uploaded files (see `catalog.rs`). The name of
-//!   every record begins with `ALL`.
-//! - A file's *bytes* are in a folder or a bucket, under a random name. This module does not copy them.
-//! - The record `USAGE` has the totals and a random version, so it changes whenever any file or owner does.
-//! - The record `UNREFERENCED` lists the names of bytes that no file refers to. A name maps to `Some` reservation while
-//!   its upload is running, and to `None` if the bytes await removal.
+//! The record [`USAGE`] has a random version, so it changes whenever any file or owner does.
 
 use std::collections::HashSet;
 
@@ -23,7 +15,7 @@ use super::{
     recovery,
 };
 use crate::{
-    node::{Copier, FileFacts, Item, Node, Part, Restore, Transfer, Vanished, Work},
+    node::{Copier, FileFacts, Item, Node, Part, PartFuture, Restore, Transfer, Vanished},
     services::ServiceError,
     settings::Target,
 };
@@ -36,10 +28,8 @@ const COPIED: &str = "copy.media";
 /// its own time.
 pub(super) const CLOCK_SKEW: i64 = 300;
 
-/// The `Part` and the `Copier` for uploaded files.
 pub(crate) struct Files;
 
-/// Reads the blob with this name.
 async fn blob(node: &Node, name: &str) -> Result<Option<Vec<u8>>, Error> {
     node.store.log().state_of(name.to_owned()).await
 }
@@ -53,7 +43,6 @@ impl Part for Files {
         Some(Box::new(Self))
     }
 
-    /// Counts the files that a ban of this author or event would hide.
     fn count_files<'n>(&'n self, node: &'n Node, target: Target) -> BoxFuture<'n, Result<u64, Error>> {
         Box::pin(catalog::count(node, target))
     }
@@ -82,7 +71,7 @@ impl Part for Files {
 
     /// Removes each vanished author as an owner of the files that they uploaded up to the time of their request. A file
     /// that has other owners stays.
-    fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> Work<'n> {
+    fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> PartFuture<'n> {
         Box::pin(async move {
             for (key, until) in vanished {
                 catalog::disown_all(node, &key.to_string(), until.saturating_add(CLOCK_SKEW)).await?;
@@ -92,13 +81,13 @@ impl Part for Files {
     }
 
     /// Repeats in a restored backup the uploads and deletions of the store that it replaces.
-    fn carry_over<'n>(&'n self, restore: &'n Restore) -> Work<'n> {
+    fn carry_over<'n>(&'n self, restore: &'n Restore) -> PartFuture<'n> {
         Box::pin(async move {
             // A damaged record must not abort the restore, which also has to carry over deletion requests. So the
             // failure only counts as one unreadable item in the report of the restore.
             if let Err(error) = recovery::carry_over(restore).await {
                 tracing::warn!(%error, "cannot carry over all uploads and deletions of files");
-                restore.lose_to_damage(recovery::UNREADABLE, 1);
+                restore.count_damaged(recovery::UNREADABLE, 1);
             }
             Ok(())
         })
@@ -106,18 +95,17 @@ impl Part for Files {
 
     /// Adds the uploads and deletions of a backup to a live store. If the backup is from another relay, its files are
     /// only counted.
-    fn merge<'n>(&'n self, restore: &'n Restore, is_same_relay: bool) -> Work<'n> {
+    fn merge<'n>(&'n self, restore: &'n Restore, is_same_relay: bool) -> PartFuture<'n> {
         Box::pin(recovery::merge(restore, is_same_relay))
     }
 }
 
 impl Copier for Files {
     /// Copies the records once the events are copied. A copy can be repeated to catch up with the source.
-    fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
+    fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> PartFuture<'t> {
         Box::pin(async move {
             let Transfer { source, target, .. } = transfer;
-            // `usage` stands for the source's present state, and `copied` for its state at the last copy. A source
-            // without a usage record has no files to copy.
+            // A source without a usage record has no files to copy.
             let usage = blob(source, USAGE).await?;
             let copied = blob(target, COPIED).await?;
             if usage.is_none() {
@@ -139,11 +127,11 @@ impl Copier for Files {
                 return take_unreferenced(source, target, Vec::new()).await;
             }
 
-            // Empty `COPIED` first, so that the next run can recognise an interrupted copy.
+            // Empty `COPIED` first, so that the next copy can recognise an interrupted one.
             let log = target.store.log();
             log.save_state(COPIED.to_owned(), Some(Vec::new())).await?;
             make_equal(source, target).await?;
-            // The source may have changed during the copy. Saving the earlier usage lets the next run notice that.
+            // The source may have changed during the copy. Saving the earlier usage lets the next copy notice that.
             log.save_state(USAGE.to_owned(), usage.clone()).await?;
             Ok(log.save_state(COPIED.to_owned(), usage).await?)
         })
@@ -162,7 +150,6 @@ async fn make_equal(source: &Node, target: &Node) -> Result<(), ServiceError> {
     // Copy the records that differ.
     let mut records = Records::new(&*source.store, ALL);
     while let Some(page) = records.next().await? {
-        // A turn is a write transaction on the target.
         let mut turn = target.begin_short().await?;
         for (name, record) in page.into_iter().filter(|(name, _)| name != UNREFERENCED) {
             let old = turn.state(&name).await?;

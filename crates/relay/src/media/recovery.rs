@@ -1,17 +1,9 @@
 //! Reconciles the uploaded files of two copies of a store, without undoing a deletion (RELAY-161).
 //!
-//! A *restore* replaces a store with a backup, and then *carries over* what happened since the backup. A *merge* adds a
-//! backup's data to a live store. In both, `restore.node` is the *destination*, which is changed. `restore.previous` is
-//! the *previous store*, which is only read: the replaced store in a restore, and the backup in a merge. `restore.keep`
-//! and `restore.lose` only count items for the final report.
+//! A store may lack an upload because its owner has deleted it, or because the store never had it. A
+//! [tombstone](catalog::tombstone) tells these cases apart.
 //!
-//! A file's *record* is stored under its hash. It names the file's *bytes*, which are in a folder or a bucket, and its
-//! *owners*, the keys that have uploaded it, each with the time of the upload (`at`).
-//!
-//! A store may lack an upload because its owner has deleted it, or because the store never had it. A *tombstone* tells
-//! these cases apart: it records the time of an owner's upload that was deleted.
-//!
-//! Both operations first repeat the previous store's deletions in the destination, and then add its files.
+//! A restore and a merge both first repeat the previous store's deletions in the destination, and then add its files.
 
 use std::collections::HashSet;
 
@@ -34,11 +26,17 @@ const INFERRED: &str = "files of an older release that seem to have been deleted
 const CHANGES: &str = "uploads and deletions of files";
 pub(super) const UNREADABLE: &str = "unreadable records of files";
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Operation {
+    Restore,
+    Merge,
+}
+
 /// Gives a restored store the uploads and deletions of the previous one.
 pub(super) async fn carry_over(restore: &Restore) -> Result {
-    // `false` is `is_merge`. Afterwards, the previous store's bytes that no restored file uses are marked for removal.
-    repeat_all_deletions(restore, false).await?;
-    let mut unused = add_files(restore, false).await?;
+    // The previous store's bytes that no restored file uses are marked for removal afterwards.
+    repeat_all_deletions(restore, Operation::Restore).await?;
+    let mut unused = add_files(restore, Operation::Restore).await?;
     unused.extend(catalog::unreferenced(&restore.previous).await?.into_keys());
     remove_unused(&restore.node, unused).await
 }
@@ -48,11 +46,11 @@ pub(super) async fn carry_over(restore: &Restore) -> Result {
 pub(super) async fn merge(restore: &Restore, is_same_relay: bool) -> Result {
     if !is_same_relay {
         let files = catalog::usage(&restore.previous).await?.files;
-        restore.lose("files of another relay", usize::try_from(files)?);
+        restore.count_lost("files of another relay", usize::try_from(files)?);
         return Ok(());
     }
-    repeat_all_deletions(restore, true).await?;
-    add_files(restore, true).await.map(drop)
+    repeat_all_deletions(restore, Operation::Merge).await?;
+    add_files(restore, Operation::Merge).await.map(drop)
 }
 
 /// Returns `true` if a store has deleted the upload that an owner made at this time.
@@ -75,18 +73,16 @@ async fn seems_deleted(node: &Node, hash: &str, file: &File, owner: &str, at: i6
             return Ok(false);
         }
     }
-    // The timeline records when the relay was running on this store.
     let timeline: Option<Timeline> = node.blob(Timeline::BLOB).await?;
     Ok(timeline.is_some_and(|timeline| timeline.has_witnessed(at)))
 }
 
-/// Calls `repeat_deletions` for each file of the destination whose record is readable.
-async fn repeat_all_deletions(restore: &Restore, is_merge: bool) -> Result {
+async fn repeat_all_deletions(restore: &Restore, operation: Operation) -> Result {
     let mut records = Records::new(&*restore.node.store, FILES);
     while let Some(page) = records.next().await? {
         for (name, record) in page {
             if let Ok(file) = serde_json::from_slice::<File>(&record) {
-                repeat_deletions(restore, &name[FILES.len()..], &file, is_merge).await?;
+                repeat_deletions(restore, &name[FILES.len()..], &file, operation).await?;
             }
         }
     }
@@ -95,7 +91,7 @@ async fn repeat_all_deletions(restore: &Restore, is_merge: bool) -> Result {
 
 /// Removes from a file of the destination each owner whose upload the previous store has deleted. A merge requires a
 /// tombstone as proof, while a restore also accepts the guess of `seems_deleted`.
-async fn repeat_deletions(restore: &Restore, hash: &str, file: &File, is_merge: bool) -> Result {
+async fn repeat_deletions(restore: &Restore, hash: &str, file: &File, operation: Operation) -> Result {
     let previous = &*restore.previous;
     // An unreadable record does not mean that the file was deleted. `add_files` reports it.
     let Ok(other) = catalog::file(previous, hash).await else {
@@ -109,7 +105,7 @@ async fn repeat_deletions(restore: &Restore, hash: &str, file: &File, is_merge: 
         }
 
         let is_recorded = has_tombstone(previous, hash, owner, *at).await?;
-        let is_deleted = if is_merge {
+        let is_deleted = if operation == Operation::Merge {
             // If the live store has both the file and the tombstone, the owner has uploaded the file again within the
             // same second. That newer upload must stay.
             is_recorded && !has_tombstone(&restore.node, hash, owner, *at).await?
@@ -130,9 +126,9 @@ async fn repeat_deletions(restore: &Restore, hash: &str, file: &File, is_merge: 
             edit.disown(hash, |key| key == owner).await?;
             edit.commit().await?;
             if is_recorded {
-                restore.keep(CHANGES, 1);
+                restore.count_kept(CHANGES, 1);
             } else {
-                restore.lose(INFERRED, 1);
+                restore.count_lost(INFERRED, 1);
             }
         }
     }
@@ -141,7 +137,7 @@ async fn repeat_deletions(restore: &Restore, hash: &str, file: &File, is_merge: 
 
 /// Adds the previous store's files and tombstones to the destination. For each file whose record was missing or
 /// different there, it returns the name of the previous store's bytes, which may have ended up unused.
-async fn add_files(restore: &Restore, is_merge: bool) -> Result<HashSet<String>> {
+async fn add_files(restore: &Restore, operation: Operation) -> Result<HashSet<String>> {
     let mut names = HashSet::new();
     let mut records = Records::new(&*restore.previous.store, FILES);
     while let Some(page) = records.next().await? {
@@ -152,15 +148,15 @@ async fn add_files(restore: &Restore, is_merge: bool) -> Result<HashSet<String>>
             match serde_json::from_slice::<File>(&record).ok().zip(own) {
                 Some((file, own)) if own.as_ref() == Some(&file) => {}
                 Some((file, _)) => {
-                    add_file(restore, hash, &file, is_merge).await?;
+                    add_file(restore, hash, &file, operation).await?;
                     names.insert(file.name);
                 }
-                None => restore.lose_to_damage(UNREADABLE, 1),
+                None => restore.count_damaged(UNREADABLE, 1),
             }
         }
     }
 
-    // Copy each tombstone that the destination lacks, or has with an earlier time. A `turn` is a write transaction.
+    // Copy each tombstone that the destination lacks, or has with an earlier time.
     let mut records = Records::new(&*restore.previous.store, TOMBSTONES);
     while let Some(page) = records.next().await? {
         let mut turn = restore.node.begin_short().await?;
@@ -176,7 +172,7 @@ async fn add_files(restore: &Restore, is_merge: bool) -> Result<HashSet<String>>
 
 /// Adds the owners of `other`, a file's record in the previous store, to the destination's record. It omits those who
 /// have deleted their upload or asked to vanish. A merge also omits banned owners and files.
-async fn add_file(restore: &Restore, hash: &str, other: &File, is_merge: bool) -> Result {
+async fn add_file(restore: &Restore, hash: &str, other: &File, operation: Operation) -> Result {
     let node = &*restore.node;
     let mut edit = CatalogEdit::begin(node).await?;
     let own = edit.file(hash).await?;
@@ -184,7 +180,11 @@ async fn add_file(restore: &Restore, hash: &str, other: &File, is_merge: bool) -
     // The name of the bytes comes from the store that ran last, because only its bytes are known to exist. In a merge
     // that is the destination, if it has the file, and in a restore the previous store. The owners always begin as
     // those of the destination.
-    let mut file = own.as_ref().filter(|_| is_merge).unwrap_or(other).clone();
+    let mut file = own
+        .as_ref()
+        .filter(|_| operation == Operation::Merge)
+        .unwrap_or(other)
+        .clone();
     file.owners = own.as_ref().map_or_default(|own| own.owners.clone());
 
     // The label for the report if no owner remains.
@@ -192,11 +192,11 @@ async fn add_file(restore: &Restore, hash: &str, other: &File, is_merge: bool) -
     for (owner, at) in &other.owners {
         let stays_out = has_vanished(restore, owner, *at)
             || has_tombstone(node, hash, owner, *at).await?
-            || is_merge && is_banned(restore, hash, owner);
+            || operation == Operation::Merge && is_banned(restore, hash, owner);
         if stays_out {
             continue;
         }
-        if is_merge && seems_deleted(node, hash, other, owner, *at).await? {
+        if operation == Operation::Merge && seems_deleted(node, hash, other, owner, *at).await? {
             reason = INFERRED;
         } else {
             file.owners.entry(owner.clone()).or_insert(*at);
@@ -204,11 +204,11 @@ async fn add_file(restore: &Restore, hash: &str, other: &File, is_merge: bool) -
     }
 
     if file.owners.is_empty() {
-        restore.lose(reason, 1);
+        restore.count_lost(reason, 1);
     } else if own.as_ref() != Some(&file) {
         edit.set(hash, &file).await?;
         edit.commit().await?;
-        restore.keep(CHANGES, 1);
+        restore.count_kept(CHANGES, 1);
     }
     Ok(())
 }

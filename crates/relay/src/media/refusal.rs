@@ -1,6 +1,4 @@
 //! The answer to a request about files that fails, and the count of such answers (RELAY-180).
-//!
-//! Such a request is one to the relay's media server (Blossom), for example to upload or download a file.
 
 use std::{borrow::Cow, collections::BTreeMap, io};
 
@@ -188,7 +186,6 @@ impl From<JoinError> for FileRefusal {
     }
 }
 
-/// A `TurnError` is the failure of a database transaction. Its details go only to the log.
 impl From<TurnError> for FileRefusal {
     fn from(error: TurnError) -> Self {
         tracing::warn!(

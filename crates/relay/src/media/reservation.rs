@@ -3,10 +3,8 @@
 //! An upload reserves its size before it writes anything. If its size is unknown, it updates the reservation as it grows.
 //! The limits are checked in the write turn that stores the reservation, so concurrent uploads cannot exceed a quota together.
 //!
-//! A *write turn* (`CatalogEdit`) is a transaction that excludes other writers. Reservations are stored in
-//! `Unreferenced`, the list of bytes that no file refers to yet. An entry that is `None` awaits removal by the
-//! leader, the node that cleans up. The leader also cancels a reservation that is too old, or whose random *heartbeat*
-//! has stopped changing because its node crashed. A *spool* is the local file that takes an upload while it arrives.
+//! Reservations are stored among the [`Unreferenced`] bytes. The leader cancels one that is too old, or whose heartbeat
+//! has stopped because its node crashed.
 
 use std::sync::Arc;
 
@@ -20,14 +18,13 @@ use super::{
 };
 use crate::{http::html::bytes, node::Node};
 
-/// The most uploads of one author at a time.
-const RUNNING_MAX: usize = 32;
+const UPLOADS_PER_AUTHOR: usize = 32;
 
 /// The most files of one author.
 const FILES_MAX: usize = 10_000;
 
 /// The bytes by which an upload of unknown length may outgrow its reservation. Each update costs a commit.
-const UPDATE_INTERVAL: u64 = 4 << 20;
+const UNRESERVED_BYTES_MAX: u64 = 4 << 20;
 
 /// The reservation of a running upload. If the guard is dropped, the node releases the reservation in the background.
 pub(super) struct ReservationGuard<'a> {
@@ -112,7 +109,7 @@ impl<'a> ReservationGuard<'a> {
         edit.unreferenced.insert(self.name.clone(), Some(reservation));
         edit.commit().await?;
 
-        self.checked_size = request.size + headroom.min(UPDATE_INTERVAL);
+        self.checked_size = request.size + headroom.min(UNRESERVED_BYTES_MAX);
         Ok(())
     }
 
@@ -178,13 +175,13 @@ impl Media {
         })?;
 
         let owner = request.owner.to_string();
-        let own = || {
+        let owners_uploads = || {
             unreferenced
                 .values()
                 .flatten()
                 .filter(|upload| upload.owner == owner)
         };
-        if own().count() >= RUNNING_MAX {
+        if owners_uploads().count() >= UPLOADS_PER_AUTHOR {
             return Err(FileRefusal::new(
                 RefusalReason::Rate,
                 "you have too many uploads at once; try again later",
@@ -203,17 +200,17 @@ impl Media {
         // A file that its owner uploads again needs no further quota.
         let known = files
             .iter()
-            .find(|OwnedFile(hash, ..)| Some(hash) == request.hash.as_ref());
-        if let Some(remaining) = known.and_then(|OwnedFile(_, size, _)| size.checked_sub(request.size)) {
+            .find(|file| Some(&file.hash) == request.hash.as_ref());
+        if let Some(remaining) = known.and_then(|file| file.size.checked_sub(request.size)) {
             return Ok(remaining.min(file_headroom));
         }
 
-        // The author's quota covers their stored files (`file.1` is the size), this upload, and their other uploads.
+        // The author's quota covers their stored files, this upload, and their other uploads.
         let stored_with_request = files
             .iter()
-            .map(|file| file.1)
+            .map(|file| file.size)
             .fold(request.size, u64::saturating_add);
-        let author_usage = own()
+        let author_usage = owners_uploads()
             .map(|upload| upload.size)
             .fold(stored_with_request, u64::saturating_add);
         let quota = self.options.author_bytes.unwrap_or(u64::MAX);
@@ -227,7 +224,7 @@ impl Media {
             let text = format!("your files would take more than {}; {remedy}", bytes(quota));
             FileRefusal::of_quota(request.owner, text)
         })?;
-        if files.len() + own().count() >= FILES_MAX {
+        if files.len() + owners_uploads().count() >= FILES_MAX {
             let text = format!("you have {FILES_MAX} files, which is the limit; {remedy}");
             return Err(FileRefusal::of_quota(request.owner, text));
         }
@@ -263,7 +260,7 @@ mod tests {
     use super::*;
     use crate::{
         media::{ByLink, Folder, MediaOptions},
-        settings::{Fixed, Rules, Settings},
+        settings::{FixedSettings, Rules, Settings},
     };
 
     /// A relay with a quota of 10 bytes. These tests write nothing to its folder.
@@ -279,7 +276,7 @@ mod tests {
             free_space,
         });
         let store = Arc::new(MemoryStore::open(Options::default()));
-        let node = Node::in_memory(store, Settings::new(Fixed::default(), Rules::default()));
+        let node = Node::in_memory(store, Settings::new(FixedSettings::default(), Rules::default()));
         (Media::new(options, storage), node)
     }
 

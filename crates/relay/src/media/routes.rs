@@ -1,8 +1,4 @@
 //! The requests of Blossom, which are at the root of the relay's host (RELAY-140).
-//!
-//! Blossom is the HTTP protocol for Nostr clients' files, and its specifications are called BUDs. A file is known by
-//! its SHA-256, and its *owners* are the keys that have uploaded it. A `Token` is a signed event that authorises one
-//! type of request. `Action::Look` is the basic right that every operator has.
 
 use std::sync::Arc;
 
@@ -40,11 +36,9 @@ use crate::{
     url::Url,
 };
 
-/// The most files in one answer to a list.
-const LISTED: usize = 1000;
+const FILES_PER_LIST: usize = 1000;
 
-/// The most bytes of a report.
-const REPORT_MAX: usize = 16 << 10;
+const REPORT_BYTES_MAX: usize = 16 << 10;
 
 enum Route {
     /// `/upload` stores a file as it is, and `/media` removes a picture's metadata first.
@@ -194,7 +188,6 @@ impl Media {
         edit.commit().await?;
 
         if file.owners.is_empty() {
-            // `suspend` stops the connection's idle timer during the wait for the storage, and `note` restarts it.
             let progress = &peer_of(request).progress;
             progress.suspend();
             self.remove_soon(&site.node, &file.name).await;
@@ -261,27 +254,34 @@ async fn list(site: &Site, request: &Parts, owner: PublicKey) -> Result<Response
         }),
     };
     let times = number("since", i64::MIN)?..=number("until", i64::MAX)?;
-    let limit = usize::try_from(number("limit", i64::MAX)?).map_or(LISTED, |limit| limit.min(LISTED));
+    let limit =
+        usize::try_from(number("limit", i64::MAX)?).map_or(FILES_PER_LIST, |limit| limit.min(FILES_PER_LIST));
 
     // The stored list is oldest first, so the next page is the part before the cursor.
     let mut files = catalog::owned(&site.node, &owner.to_string()).await?;
     let cursor = parameter("cursor");
     if !cursor.is_empty() {
-        let place = files.iter().position(|file| file.0 == cursor);
+        let place = files.iter().position(|file| file.hash == cursor);
         files.truncate(place.ok_or_else(|| {
             FileRefusal::new(RefusalReason::Malformed, "`cursor` is not a file of this list")
         })?);
     }
 
     let mut found = Vec::new();
-    for OwnedFile(hash, _, at) in files.iter().rev().filter(|file| times.contains(&file.2)) {
+    for OwnedFile {
+        hash, uploaded_at, ..
+    } in files
+        .iter()
+        .rev()
+        .filter(|file| times.contains(&file.uploaded_at))
+    {
         if found.len() == limit {
             break;
         }
         let file = catalog::file(&site.node, hash)
             .await?
             .filter(|file| !is_hidden(&settings, hash, file));
-        found.extend(file.map(|file| descriptor(site, &request.headers, hash, &file, *at)));
+        found.extend(file.map(|file| descriptor(site, &request.headers, hash, &file, *uploaded_at)));
     }
     Ok(json_response(&found.into()))
 }
@@ -289,9 +289,9 @@ async fn list(site: &Site, request: &Parts, owner: PublicKey) -> Result<Response
 /// Stores a report as if its author had published it (BUD-09).
 async fn report(site: &Site, request: &Parts, body: Body) -> Result<Response, FileRefusal> {
     let wrong = |reason: String| FileRefusal::new(RefusalReason::Malformed, reason);
-    let json = to_bytes(body, REPORT_MAX)
+    let json = to_bytes(body, REPORT_BYTES_MAX)
         .await
-        .map_err(|_| wrong(format!("a report has at most {REPORT_MAX} bytes")))?;
+        .map_err(|_| wrong(format!("a report has at most {REPORT_BYTES_MAX} bytes")))?;
     let event = Event::parse(&json).map_err(|error| wrong(format!("the report is invalid: {error}")))?;
 
     if event.kind() != REPORT || !crate::tags::values(&event, "x").any(|hash| parse_hash(hash).is_some()) {
@@ -302,7 +302,7 @@ async fn report(site: &Site, request: &Parts, body: Body) -> Result<Response, Fi
     event
         .verify()
         .map_err(|error| wrong(format!("the report is invalid: {error}")))?;
-    // An `h` tag names a room (a NIP-29 group). The rules of rooms apply only to events that arrive over the WebSocket.
+    // The rules of rooms apply only to events that arrive over the WebSocket.
     if event.tags().any(|tag| tag.name() == "h") {
         return Err(wrong("publish a report for a room to the relay itself".into()));
     }
@@ -317,7 +317,6 @@ async fn report(site: &Site, request: &Parts, body: Body) -> Result<Response, Fi
         return Err(FileRefusal::new(reason, message));
     }
 
-    // `mark_reply` makes the store hide the report while the event that it names is missing and may be private.
     match site
         .node
         .store

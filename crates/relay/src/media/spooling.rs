@@ -1,5 +1,4 @@
-//! Writes an upload to its *spool*, the local file that takes it while it arrives. On the way, it computes the hash and keeps
-//! the first bytes.
+//! Writes an upload to its [`Sink`]. On the way, it computes the hash and keeps the first bytes.
 
 use std::io;
 
@@ -18,7 +17,6 @@ static HASHING: Semaphore = Semaphore::const_new(1);
 
 /// A buffered writer that hashes what it writes.
 pub(super) struct SpoolWriter {
-    /// The destination: a spool, or a direct upload to a bucket.
     sink: Sink,
     hasher: Sha256,
     /// The first `HEAD` bytes, which tell the file's type.

@@ -1,8 +1,7 @@
 //! The bytes of files, in a folder or a bucket, under random names. They never change once they are written.
 //!
-//! This is the storage for uploaded files. A *spool* is the local file that takes an upload while it arrives. In a
-//! folder, the spool is written under the file's final name. For a bucket, it is a temporary file that is sent when
-//! complete.
+//! In a folder, an upload's [`Spool`] is written under the file's final name. For a bucket, it is a temporary file that
+//! is sent when complete.
 
 mod bucket;
 mod folder;
@@ -66,7 +65,7 @@ impl Storage {
     }
 
     /// Creates the spool for an upload. In a folder, that already creates the final file. So the caller must first
-    /// record `name` as unreferenced in the catalog (the files' metadata), so that the file is removed after a crash.
+    /// record `name` as unreferenced in the catalog, so that the file is removed after a crash.
     pub(super) async fn spool(&self, name: &str) -> io::Result<Spool> {
         let mut spool = match self {
             Self::Folder(folder) => folder.create(name).await?,

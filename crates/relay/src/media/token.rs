@@ -1,8 +1,8 @@
 //! The signed event with which a client authorizes a request about files (BUD-11, RELAY-141).
 //!
-//! Such an event is a *token*. It arrives in base64 in the `Authorization` header. Its `t` tag holds a *verb*, the
-//! action that it allows, such as `upload`. Its `x` tags name files by their SHA-256, and its `server` tags name the
-//! servers that may accept it. The BUDs are the specifications of Blossom, Nostr's protocol for files.
+//! The token arrives in base64 in the `Authorization` header. Its `t` tag holds a *verb*, the action that it allows,
+//! such as `upload`. Its `x` tags name files by their SHA-256, and its `server` tags name the servers that may accept
+//! it.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use esker_nostr::{Event, EventFields as _, PublicKey};
@@ -11,7 +11,6 @@ use hyper::{header::AUTHORIZATION, http::request::Parts};
 use super::{FileRefusal, RefusalReason};
 use crate::{http::Peer, node::Node, url::Url};
 
-/// The kind of a token's event.
 const KIND: u16 = 24242;
 
 /// The seconds by which a client's clock may be ahead.
@@ -22,7 +21,6 @@ const BEHIND: i64 = 60;
 
 /// A valid token. It may be used any number of times.
 pub(super) struct Token {
-    /// The key that signed the token.
     pub(super) key: PublicKey,
     /// The hashes of the files that it names.
     pub(super) hashes: Vec<String>,

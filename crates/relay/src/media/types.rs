@@ -2,8 +2,8 @@
 //! the console's origin (RELAY-145).
 //!
 //! The type that a client declares is not trusted. It is compared with the file's *signature*, the magic bytes at its
-//! start, which the `infer` crate recognises. Files share their origin with the console, the operators' web interface,
-//! so a browser may show only raster pictures and recordings, which cannot run scripts.
+//! start, which the `infer` crate recognises. A browser may show only raster pictures and recordings, which cannot run
+//! scripts.
 
 /// The type of a file about which nothing is known, such as an encrypted one.
 pub(super) const UNKNOWN: &str = "application/octet-stream";
@@ -152,10 +152,10 @@ fn looks_encrypted(head: &[u8]) -> bool {
 /// True if the file begins with a known signature that is unlikely to occur by chance.
 fn has_signature(head: &[u8]) -> bool {
     // Random bytes often have a signature of two bytes. BMP, MP3 and AAC are recognised by their headers and frames instead.
-    // `start` keeps only the first two bytes. If `infer` finds the same type in it, the signature is that short.
-    let mut start = [0; 64];
-    start[..2].copy_from_slice(&head[..2]);
-    infer::get(head).is_some_and(|found| infer::get(&start) != Some(found))
+    // If `infer` finds the same type in the first two bytes, the signature is that short.
+    let mut first_two_bytes = [0; 64];
+    first_two_bytes[..2].copy_from_slice(&head[..2]);
+    infer::get(head).is_some_and(|found| infer::get(&first_two_bytes) != Some(found))
         || OTHER_SIGNATURES
             .iter()
             .any(|signature| head.starts_with(signature))
@@ -193,7 +193,7 @@ fn has_repeated_sequence(head: &[u8]) -> bool {
         .map(|bytes| u32::from_be_bytes([0, bytes[0], bytes[1], bytes[2]]))
         .collect();
     sequences.sort_unstable();
-    sequences.windows(4).any(|run| run[0] == run[3])
+    sequences.windows(4).any(|same| same[0] == same[3])
 }
 
 /// A type without its parameters, if it is well formed.

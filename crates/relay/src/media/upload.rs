@@ -1,14 +1,7 @@
 //! Uploads (RELAY-142, 143, 176, 177): space is reserved, the body is spooled and checked, and then the file is stored.
 //!
-//! The bytes are stored under a new *name*, and the *catalog* maps each file's SHA-256 to such a name and to its
-//! owners, the keys that have uploaded it. A *reservation* is an entry of the catalog that holds the name and the space
-//! while the upload runs. To *spool* is to write to a temporary local file. To *clean* a picture is to remove its
-//! metadata. If the catalog already has an intact file with the same hash, the uploader becomes one of its owners, and
-//! the new bytes are discarded.
-//!
-//! The protocol is Blossom, whose specifications are numbered `BUD-nn`. `Endpoint::Upload` (`/upload`) stores any file
-//! unchanged, and `Endpoint::Media` (`/media`) cleans a picture first. A request's *token* is a signed event that
-//! identifies the uploader and names the file's hash. The storage is a local folder or an object storage *bucket*.
+//! The bytes are stored under a new random name, which the catalog maps the file's SHA-256 to. If the catalog already
+//! has an intact file with the same hash, the uploader becomes one of its owners, and the new bytes are discarded.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -23,7 +16,7 @@ use hyper::{StatusCode, http::request::Parts};
 use tokio::time::timeout;
 
 use super::{
-    FileRefusal, Media, RefusalReason,
+    FileRefusal, Media, RefusalReason, StorageAction,
     catalog::{self, CatalogEdit, File},
     cleaning,
     reservation::ReservationGuard,
@@ -42,17 +35,13 @@ use crate::{
     node::Node,
 };
 
-/// The seconds that an upload may take.
 pub(super) const UPLOAD_SECONDS_MAX: i64 = UPLOAD_TIMEOUT.as_secs().cast_signed();
 
 /// An upload that has passed the checks of its headers.
 struct Upload<'a> {
-    /// The file service, with its storage.
     media: &'a Media,
-    /// The relay that the request is for.
     site: &'a Site,
     request: &'a Parts,
-    /// The signed event that authorizes the upload.
     token: Token,
     /// What the headers say about the file. Its size and hash are updated as they become known.
     declared: UploadRequest,
@@ -60,9 +49,15 @@ struct Upload<'a> {
     reservation: ReservationGuard<'a>,
 }
 
+struct StoredUpload {
+    response: Response,
+    /// True if the commit has turned the reservation into a file.
+    keeps_new_bytes: bool,
+}
+
 impl Upload<'_> {
-    /// Receives and stores the file. Returns the response, and `true` if the catalog refers to the new bytes.
-    async fn run(&mut self, body: Body) -> Result<(Response, bool), FileRefusal> {
+    /// Receives and stores the file.
+    async fn receive_and_store(&mut self, body: Body) -> Result<StoredUpload, FileRefusal> {
         let received = timeout(UPLOAD_TIMEOUT, self.receive(body)).await;
         // Suspend the connection's time limit. The rest is the relay's own work, which has its own time limits.
         peer_of(self.request).progress.suspend();
@@ -95,10 +90,9 @@ impl Upload<'_> {
             Sink::Spool(spool) => self.media.storage.store(spool).await,
             Sink::Direct(upload) => upload.finish().await,
         };
-        written.map_err(|error| self.media.failed("write", &error))?;
+        written.map_err(|error| self.media.failed(StorageAction::Write, &error))?;
         self.media.note_success();
 
-        // The type follows from the declared type and from `head`, the file's first bytes.
         let file_type = types::judge(declared_type, &head);
         let file = File {
             name,
@@ -106,7 +100,6 @@ impl Upload<'_> {
             media_type: file_type.media_type,
             is_inline: file_type.is_inline,
             is_encrypted: file_type.is_encrypted,
-            // Deleting this file will leave a tombstone.
             is_tracked: true,
             owners: BTreeMap::new(),
         };
@@ -118,7 +111,7 @@ impl Upload<'_> {
     /// Spools the body, and stops as soon as it exceeds a limit.
     async fn receive(&mut self, body: Body) -> Result<SpooledFile, FileRefusal> {
         let media = self.media;
-        let failed = |error| media.failed("write", &error);
+        let failed = |error| media.failed(StorageAction::Write, &error);
         let peer = peer_of(self.request);
 
         // An estimate of the buffers counts towards the client's memory until this function returns.
@@ -180,8 +173,8 @@ impl Upload<'_> {
 
 /// Gives a stored file the type of a repeated upload, if that type describes the file better (RELAY-208).
 ///
-/// Any uploader can make a file *inline*, which means that browsers may show it. Any other type replaces only an
-/// unknown one, and only for the file's sole owner.
+/// Any uploader can make a file inline. Any other type replaces only an unknown one, and only for the file's sole
+/// owner.
 fn correct_type(stored: &mut File, upload: &File, uploader: PublicKey) {
     // This flag decides who may read the file, which a repeated upload must not change.
     if stored.is_encrypted != upload.is_encrypted {
@@ -208,15 +201,14 @@ impl Media {
         let token = endpoint.token(node, request)?;
         if token.hashes.is_empty() {
             // Without a hash, the client only asks whether the relay takes files. After a refusal, it would keep
-            // sending them to a public server, even once its user has joined. So the key is checked only if anonymous
-            // clients may read (`may_read` without keys or filters) and the relay has no invites (`has_members`).
+            // sending them to a public server, even once its user has joined. So the key is checked only on an open
+            // relay without invites.
             let settings = node.settings();
-            if settings.may_read(&[], &[]).is_ok() && !settings.rules.has_members {
+            if settings.may_read_anonymously().is_ok() && !settings.rules.has_members {
                 check_rights(&settings, &token.key, None)?;
             }
         } else {
             let declared = UploadRequest::from_request(node, endpoint, &token, request, "x-content-length")?;
-            // Check the limits, without taking the write lock or reserving space.
             self.check_unlocked(node, &declared).await?;
         }
         if endpoint == Endpoint::Media {
@@ -246,23 +238,20 @@ impl Media {
             reservation,
         };
 
-        let stored = Box::pin(upload.run(body)).await;
+        let stored = Box::pin(upload.receive_and_store(body)).await;
 
-        // If the catalog refers to the new bytes, the commit has turned the reservation into a file. Otherwise the
-        // reserved space is given back.
-        if matches!(stored, Ok((_, true))) {
+        if stored.as_ref().is_ok_and(|stored| stored.keeps_new_bytes) {
             upload.reservation.disarm();
         } else {
             upload.reservation.release().await;
         }
 
-        // Restart the connection's time limit, which `run` has suspended.
+        // Restart the connection's time limit, which the upload has suspended.
         peer_of(request).progress.note();
-        Ok(stored?.0)
+        Ok(stored?.response)
     }
 
-    /// Adds the file to the catalog, or only its owner if the file is known. Returns the response, and `true` if the
-    /// catalog refers to the new bytes.
+    /// Adds the file to the catalog, or only its owner if the file is known.
     async fn store(
         &self,
         site: &Site,
@@ -270,24 +259,21 @@ impl Media {
         owner: PublicKey,
         hash: &str,
         new: File,
-    ) -> Result<(Response, bool), FileRefusal> {
+    ) -> Result<StoredUpload, FileRefusal> {
         let node = &site.node;
 
         // A known file is lost if its bytes are missing or have the wrong size. The new bytes then replace them.
-        // `lost` is the name of the lost bytes.
-        let mut lost = None;
+        let mut lost_name = None;
         if let Some(known) = catalog::file(node, hash).await? {
             let found = self
                 .storage
                 .size(&known.name)
                 .await
                 .map_err(|error| self.failed_to_read(hash, &error))?;
-            lost = (found != Some(known.size)).then_some(known.name);
+            lost_name = (found != Some(known.size)).then_some(known.name);
         }
 
-        // `unreferenced` lists the names that belong to no file: with `Some` for a reservation, and with `None` for
-        // bytes that await removal. The reservation is gone if the leader, the node that does the relay's background
-        // work, has cancelled the upload.
+        // The reservation is gone if the leader has cancelled the upload.
         let mut edit = CatalogEdit::begin(node).await?;
         if !matches!(edit.unreferenced.get(&new.name), Some(Some(_))) {
             edit.unreferenced.insert(new.name, None);
@@ -305,7 +291,7 @@ impl Media {
             StatusCode::CREATED
         };
         let mut file = known.unwrap_or_else(|| new.clone());
-        if Some(&file.name) == lost.as_ref() {
+        if Some(&file.name) == lost_name.as_ref() {
             file.name.clone_from(&new.name);
         }
         correct_type(&mut file, &new, owner);
@@ -314,11 +300,13 @@ impl Media {
         edit.set(hash, &file).await?;
         let usage = edit.usage.clone();
         edit.commit().await?;
-        // The health report shows this copy of the files' number and total size.
         *self.usage.lock() = usage;
 
         let answer = json_response(&descriptor(site, &request.headers, hash, &file, uploaded));
-        Ok(((status, answer).into_response(), file.name == new.name))
+        Ok(StoredUpload {
+            response: (status, answer).into_response(),
+            keeps_new_bytes: file.name == new.name,
+        })
     }
 }
 

@@ -1,8 +1,4 @@
 //! An upload request, and the checks that need only its headers (RELAY-142).
-//!
-//! Uploads follow the Blossom protocol, whose specifications are numbered BUD-01, BUD-02 and so on.
-//!
-//! A *token* is the signed event that authorizes the request. Its `x` tags name the hashes of the files that it covers.
 
 use esker_nostr::PublicKey;
 use hyper::http::request::Parts;

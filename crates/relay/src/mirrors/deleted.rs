@@ -16,7 +16,7 @@ use tokio::sync::Mutex;
 
 use crate::{
     identity::random,
-    node::{Copier, Item, Part, Restore, Transfer, Work},
+    node::{Copier, Item, Part, PartFuture, Restore, Transfer},
     settings::is_withdrawal,
 };
 
@@ -171,17 +171,17 @@ impl Part for DeletedEvents {
         Some(Box::new(Self::default()))
     }
 
-    fn carry_over<'n>(&'n self, restore: &'n Restore) -> Work<'n> {
+    fn carry_over<'n>(&'n self, restore: &'n Restore) -> PartFuture<'n> {
         Box::pin(async {
             let added = add(&*restore.node.store, read(&*restore.previous.store).await?).await?;
-            restore.keep("filters that keep deleted events out of mirrors", added);
+            restore.count_kept("filters that keep deleted events out of mirrors", added);
             Ok(())
         })
     }
 }
 
 impl Copier for DeletedEvents {
-    fn after_events<'t>(&'t mut self, Transfer { source, target, .. }: &'t Transfer) -> Work<'t> {
+    fn after_events<'t>(&'t mut self, Transfer { source, target, .. }: &'t Transfer) -> PartFuture<'t> {
         Box::pin(async {
             add(&*target.store, read(&*source.store).await?).await?;
             Ok(())

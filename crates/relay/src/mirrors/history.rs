@@ -3,7 +3,8 @@
 //! - `plan.rs` turns the owners' relay lists into *sources*: the relays to ask, each with its filters.
 //! - `source.rs` fetches from one source: the events, the follow lists for the networks, and the withdrawals of events
 //!   that came from other sources.
-//! - `service.rs` keeps doing that on the leader, and `once.rs` does it once for `esker sync`.
+//! - `service.rs` keeps doing that on the leader, with a `worker.rs` for each source. `once.rs` does it once for `esker
+//!   sync`.
 //! - `report.rs` has the state of each source.
 
 mod once;
@@ -11,6 +12,7 @@ mod plan;
 mod report;
 mod service;
 mod source;
+mod worker;
 
 pub use self::report::{HistoryReport, RelayReport, RelayState};
 pub(crate) use self::{once::fetch_history, service::history_service};

@@ -1,7 +1,7 @@
 //! The mirrors in the console and in the metrics (RELAY-47, 66).
 //!
-//! A *mirror* keeps the store in sync with another relay. The *console* is the operators' web interface. An event is
-//! *declined* if this relay's own rules keep it from being transferred, and *refused* if the other relay rejects it.
+//! An event is *declined* if this relay's own rules keep it from being transferred, and *refused* if the other relay
+//! rejects it.
 
 use std::collections::BTreeMap;
 

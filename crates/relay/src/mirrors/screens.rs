@@ -8,7 +8,7 @@ use esker_nostr::Event;
 use super::{Mirror, deleted::DeletedCache};
 use crate::{
     node::Node,
-    policy::{Policies, Source, Verdict},
+    policy::{EventSource, Policies, Verdict},
     reason::PrefixedReason,
 };
 
@@ -26,7 +26,7 @@ pub(super) fn download(
         Arc::clone(policies),
         Arc::clone(deleted),
         mirror.plugin_down.clone(),
-        Source::Stream(mirror.url.clone()),
+        EventSource::Stream(mirror.url.clone()),
     ));
 
     Arc::new(move |event: Arc<Event>| {
@@ -39,7 +39,7 @@ pub(super) fn download(
                 Err(error) => return Err(PrefixedReason::failure(&error).into()),
             }
 
-            // `None` says that no client has sent the event. The plugin is asked only if the policies accept.
+            // The plugin is asked only if the policies accept.
             let verdict = match (policies.decide(None, &event).await, plugin) {
                 (Verdict::Accept, Some(plugin)) => plugin.ask(&event, source).await,
                 (verdict, _) => verdict,
@@ -64,7 +64,7 @@ pub(super) fn upload(node: &Arc<Node>, mirror: &Mirror) -> Screen {
         Box::pin(async move {
             may_send?;
             let Some(plugin) = plugin else { return Ok(()) };
-            result_of(plugin.ask(&event, &Source::Stored).await)
+            result_of(plugin.ask(&event, &EventSource::Stored).await)
         })
     })
 }

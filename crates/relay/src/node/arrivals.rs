@@ -1,5 +1,5 @@
-//! The *arrivals*: the latest events in the order in which they were stored, whatever date they claim (RELAY-62).
-//! The operators' console uses them to show waves of spam. They are kept only in memory.
+//! The latest arrivals in the order in which they were stored, whatever date they claim (RELAY-62). The console uses
+//! them to show waves of spam. They are kept only in memory.
 //!
 //! A bot typically posts one text under many new keys. So each arrival has a fingerprint of its text, and a background
 //! service *looks up* each author in the store, to learn whether the key is new.
@@ -24,7 +24,6 @@ const LETTERS_MIN: usize = 12;
 /// A stored event.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Arrival {
-    /// Its position in the store's change log.
     pub(crate) offset: i64,
     /// The time at which it was stored.
     pub(crate) at: i64,

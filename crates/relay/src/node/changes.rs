@@ -1,39 +1,18 @@
-//! Reads and writes the stream of the operators' changes (RELAY-10).
+//! Checks, stores and undoes the operators' changes (RELAY-10).
 //!
-//! Operators change the relay's settings while it runs. A `Change` sets the value of one *entry*: it bans a key, for
-//! example. It is checked against the newest settings, and appended to a durable stream as a *record*. Every *node*
-//! (one of the relay's processes) applies the records in order to its own copy, `Settings::stored`, which overrides the
-//! configuration. The changes that one form or command makes are an *action*, and commit together.
-//!
-//! A record's *offset* is its position in the stream, and the stream's *counter* is the last offset that it has
-//! assigned. Operators know a record by its *number*. Numbers equal offsets, unless the stream has records that were
-//! copied from another store, which keep their numbers (`journal.rs`).
-//!
-//! A record that is unreadable or missing might have been a ban. While `Stored::unreadable` has such a number, the
-//! relay is *closed* to everybody but the operators that the configuration names.
-//!
-//! `Node::settings` and `Node::snapshot` both return the current settings. `Node::swap` edits a copy of them, and
-//! installs that copy if its closure returns `true`.
+//! A [`Change`] is checked against the newest settings, and appended to the stream of settings as a [`Record`]. The
+//! changes of one action commit together. Each call returns once this node has applied them (`settings_stream.rs`).
 
-use std::{collections::HashMap, convert::Infallible, sync::Arc, time::Duration};
+use std::collections::HashMap;
 
-use esker_coord_runtime::{Cell, Error, Outcome, Table, engine};
+use esker_coord_runtime::Error;
 use esker_events_api::{Filters, Targets};
 use esker_nostr::{Event, EventFields as _, EventId, Filter, text::without_secret_keys};
 
-use super::{
-    Node, SETTINGS_STREAM,
-    journal::{self, Condition, JournalCursor, JournalEntry},
-};
-use crate::settings::{Action, Change, Operator, Record, Stored, Subject, Target, Value, key_of};
+use super::Node;
+use crate::settings::{Action, Change, Operator, Record, Subject, Target, Value, key_of};
 
-/// The most changes of one action.
-pub(crate) const TOGETHER: usize = 500;
-
-/// The longest wait for a wake, the store's hint that the stream has new records. A wake may be lost.
-const WAKE_TIMEOUT: Duration = Duration::from_secs(5);
-
-const OUT_OF_ORDER: &str = "the records of the settings are out of order; run `esker check`";
+pub(crate) const CHANGES_PER_ACTION: usize = 500;
 
 /// The reason why a setting was not changed.
 #[derive(Debug, thiserror::Error)]
@@ -53,198 +32,7 @@ pub enum ChangeError {
     Turn(#[from] esker_events::TurnError),
 }
 
-/// A node's position in the stream of settings.
-#[derive(Default)]
-pub(super) struct StreamPosition {
-    /// The last record that was read.
-    cursor: JournalCursor,
-    /// Maps offsets to numbers. Each pair has an offset, and the difference to add from that offset on. With
-    /// `[(5, 100)]`, offset 4 has the number 4, and offset 6 has the number 106.
-    shifts: Vec<(i64, i64)>,
-    /// True if an *unsealed* record was read: one that an older release has written without a checksum.
-    has_unsealed: bool,
-}
-
-impl StreamPosition {
-    /// Updates `shifts` and `has_unsealed` for a record that was read.
-    fn note(&mut self, entry: &JournalEntry) {
-        self.has_unsealed |= entry.condition == Condition::Unsealed;
-
-        // If this offset is read for a second time, the shifts from it on are outdated.
-        while self.shifts.pop_if(|(from, _)| *from >= entry.offset).is_some() {}
-        let shift = entry.number - entry.offset;
-        if self.shifts.last().map_or(0, |(_, shift)| *shift) != shift {
-            self.shifts.push((entry.offset, shift));
-        }
-    }
-}
-
 impl Node {
-    /// Applies the records that any node has stored so far.
-    pub(crate) async fn read_changes(&self) -> Result<(), Error> {
-        let mut reading = self.reading.lock().await;
-
-        // Work on a copy of the cursor, so that after an error the same records are read again. `next` holds the new
-        // settings, and stays `None` until a record changes them.
-        let mut cursor = reading.cursor.clone();
-        let mut next = None::<Stored>;
-        let mut has_started_over = false;
-        loop {
-            let Some(page) = cursor.next_page(&self.stream).await? else {
-                // The stream has lost the last record that was read, so start over. If that happens again, the stream
-                // is damaged.
-                if std::mem::replace(&mut has_started_over, true) {
-                    return Err(Error::database(OUT_OF_ORDER, Outcome::Aborted));
-                }
-                tracing::warn!(
-                    offset = cursor.offset,
-                    "changes to the settings were lost, as happens in a fail-over; check `esker changes`, and repeat the missing ones"
-                );
-                cursor = JournalCursor::default();
-                // Begin with empty settings. The annex is the membership feature's part of them, such as the invites.
-                next = Some(Stored::new(self.extensions.membership.annex()));
-                continue;
-            };
-            if page.is_empty() {
-                break;
-            }
-
-            for entry in page {
-                reading.note(&entry);
-                self.apply(&entry, &mut next);
-            }
-        }
-
-        if let Some(mut next) = next {
-            next.forget_old_actions(self.clock.now(), self.settings().undo_seconds());
-            if let Some(number) = next.unreadable.first() {
-                tracing::error!(
-                    "record {number} of the settings cannot be read, so the relay is closed to all but the operators of its \
-                     configuration; run `esker check`"
-                );
-            }
-            self.swap(|settings| {
-                settings.stored = Arc::new(next);
-                true
-            });
-        }
-
-        reading.cursor = cursor;
-        Ok(())
-    }
-
-    /// Reads the stream's counter. Returns `None` if the stream does not exist, or the store does not expose its rows.
-    async fn newest_offset(&self) -> Result<Option<i64>, Error> {
-        let Some(tables) = engine(&self.coordination).tables() else {
-            return Ok(None);
-        };
-        // `Table::Stream` has one row for this stream, whose first cell is the counter.
-        let start = Table::Stream.cursor(None);
-        let rows = tables
-            .read(Table::Stream, SETTINGS_STREAM.to_owned(), start)
-            .await?;
-        Ok(rows.first().and_then(|row| row[0].integer()))
-    }
-
-    /// Returns the offset of the last record, if damage has put it beyond the stream's counter. New records would then get
-    /// lower offsets, and nobody would read them.
-    async fn offset_beyond_counter(&self) -> Result<Option<i64>, Error> {
-        let offset = self.reading.lock().await.cursor.offset;
-        let newest = self.newest_offset().await?;
-        Ok(newest.filter(|newest| *newest < offset).map(|_| offset))
-    }
-
-    /// Advances the stream's counter to the last record, so that new records follow it.
-    pub(crate) async fn repair_counter(&self) -> Result<(), Error> {
-        if let Some(offset) = self.offset_beyond_counter().await?
-            && let Some(tables) = engine(&self.coordination).tables()
-        {
-            let rows = vec![vec![Cell::Integer(offset)]];
-            tables
-                .write(Table::Stream, SETTINGS_STREAM.to_owned(), rows)
-                .await?;
-        }
-        Ok(())
-    }
-
-    /// As [`read_changes`](Self::read_changes), but also closes the relay if the stream does not end where its counter says.
-    pub(crate) async fn load_changes(&self) -> Result<(), Error> {
-        let newest = self.newest_offset().await?;
-        self.read_changes().await?;
-        let JournalCursor { offset, number, .. } = self.reading.lock().await.cursor;
-
-        // Either records are missing between the last one and the counter, or the last one lies beyond the counter.
-        // Marking the next number as unreadable closes the relay.
-        if newest.is_some_and(|newest| journal::is_gap(offset, newest))
-            || self.offset_beyond_counter().await?.is_some()
-        {
-            tracing::error!(
-                "the last records of the settings are missing or misplaced, so the relay is closed; run `esker check`"
-            );
-            self.swap(|settings| {
-                Arc::make_mut(&mut settings.stored)
-                    .unreadable
-                    .insert_mut(number + 1);
-                true
-            });
-        }
-        Ok(())
-    }
-
-    /// Applies a record to `next`. If the record changes the settings and `next` is `None`, it first copies the present
-    /// settings into `next`.
-    fn apply(&self, entry: &JournalEntry, next: &mut Option<Stored>) {
-        let number = entry.number;
-        if entry.condition == Condition::Damaged {
-            tracing::error!(
-                "record {number} of the settings is damaged, but its second copy applies; run `esker check --repair`"
-            );
-        }
-
-        let present = || Stored::clone(&self.settings().stored);
-        match serde_json::from_str(&entry.json) {
-            // The stream also records each use of a single-use token, which changes no setting.
-            Ok(Record::Used { token }) => self.tokens.lock().add(token, number, entry.created_at),
-            Ok(record) => next.get_or_insert_with(present).apply(number, record),
-            Err(_) if entry.condition == Condition::Unreadable => {
-                next.get_or_insert_with(present).unreadable.insert_mut(number);
-            }
-            Err(_) => tracing::warn!(number, "ignoring a settings change that cannot be parsed"),
-        }
-    }
-
-    /// True if this node has read a record without a checksum.
-    pub(crate) async fn has_unsealed_records(&self) -> bool {
-        self.reading.lock().await.has_unsealed
-    }
-
-    /// Reads the new records, and returns the number of the one at an offset, or 0 for `None`.
-    pub(super) async fn number_of(&self, offset: Option<i64>) -> Result<i64, Error> {
-        self.read_changes().await?;
-        let reading = self.reading.lock().await;
-        let number = |offset: i64| {
-            let shift = reading.shifts.iter().rfind(|(from, _)| *from <= offset);
-            offset + shift.map_or(0, |(_, shift)| *shift)
-        };
-        Ok(offset.map_or(0, number))
-    }
-
-    /// Applies each new record as it arrives. It returns only if the store fails.
-    pub(crate) async fn follow_changes(&self) -> Result<Infallible, Error> {
-        let mut wakes = self.stream.listen().await?;
-        loop {
-            self.read_changes().await?;
-            wakes.recv_timeout(WAKE_TIMEOUT).await?;
-        }
-    }
-
-    /// Appends records in one commit, without checking them, and applies them on this node. Returns the first's number.
-    pub(crate) async fn publish(&self, records: impl Into<Vec<Record>>) -> Result<i64, Error> {
-        let events = journal::new_events(&records.into())?;
-        let offsets = self.stream.publish_batch(events).await?;
-        self.number_of(offsets.first().copied()).await
-    }
-
     /// Checks a change against the newest settings, and returns it in the form in which it would be stored.
     pub(crate) async fn check(&self, by: Operator, change: Change) -> Result<Change, ChangeError> {
         let mut checked = self.check_each(by, vec![change]).await?;
@@ -258,13 +46,12 @@ impl Node {
         by: Operator,
         changes: Vec<Change>,
     ) -> Result<Vec<Result<Change, String>>, ChangeError> {
-        if changes.len() > TOGETHER {
+        if changes.len() > CHANGES_PER_ACTION {
             return Err(ChangeError::Invalid(format!(
-                "at most {TOGETHER} entries can be changed at once"
+                "at most {CHANGES_PER_ACTION} entries can be changed at once"
             )));
         }
 
-        // Validate and normalise each change by itself.
         let changes: Vec<_> = changes.into_iter().map(Change::checked).collect();
         // Whether an operator may ban or allow an event can depend on that event, so load those that the changes name.
         let id = |change: &Change| Target::of(change)?.event();
@@ -280,8 +67,8 @@ impl Node {
         let settings = self.snapshot();
 
         let check = |mut change: Change| {
-            // The events that a ban hides wait in the quarantine, as a *case* that has the ban's number. If the ban was
-            // repeated, the operator may have given the later number, so replace it with that of the first ban.
+            // If a ban was repeated, the operator may have given the later number, but its case has that of the first
+            // ban.
             if change.subject == Subject::Quarantine
                 && let Ok(number) = change.entry.parse()
             {
@@ -295,7 +82,6 @@ impl Node {
                 return Err("this is the relay's own key, which signs the lists of members and rooms".into());
             }
 
-            // Finally, check that the operator has the right to make this change.
             let event = id(&change).and_then(|id| events.get(&id));
             settings.may(by, Action::Change(&change, event)).map(|()| change)
         };
@@ -342,31 +128,31 @@ impl Node {
         self.change_with(by, change, |_, _| Vec::new()).await
     }
 
-    /// As [`change`](Self::change), but also commits the records that `others` derives from the checked change and its
-    /// time.
+    /// As [`change`](Self::change), but also commits the records that `unchecked` derives from the checked change and
+    /// its time.
     pub(crate) async fn change_with(
         &self,
         by: Operator,
         change: Change,
-        others: impl FnOnce(&Change, i64) -> Vec<Record>,
+        unchecked: impl FnOnce(&Change, i64) -> Vec<Record>,
     ) -> Result<i64, ChangeError> {
         let change = self.check(by, change).await?;
         let at = self.clock.now();
-        let mut records = others(&change, at);
+        let mut records = unchecked(&change, at);
         records.insert(0, Record::Change { change, by, at });
         self.store_action(records).await
     }
 
-    /// Checks and stores all of these changes as one action, or none of them. The records in `others` commit with them,
-    /// unchecked. Returns the number of the first change.
+    /// Checks and stores all of these changes as one action, or none of them. The records in `unchecked` commit with
+    /// them, unchecked. Returns the number of the first change.
     pub(crate) async fn change_all(
         &self,
         by: Operator,
         changes: Vec<Change>,
-        others: Vec<Record>,
+        unchecked: Vec<Record>,
     ) -> Result<i64, ChangeError> {
         let records = self.checked_records(by, changes).await?;
-        self.store_action([records, others].concat()).await
+        self.store_action([records, unchecked].concat()).await
     }
 
     /// Checks all of these changes, of which there must be at least one, and returns their records.
@@ -386,8 +172,7 @@ impl Node {
         records.collect::<Result<_, _>>().map_err(ChangeError::Invalid)
     }
 
-    /// True if a change of the settings may change one of the relay's *lists*: the signed events in which it publishes
-    /// its members and rooms.
+    /// True if a change of the settings may change the lists of the relay's members and rooms.
     pub(crate) fn signs_lists(&self) -> bool {
         self.extensions.membership.signs_lists(&self.settings())
     }
@@ -396,17 +181,14 @@ impl Node {
     pub(crate) async fn store_action(&self, records: Vec<Record>) -> Result<i64, ChangeError> {
         let records = Record::together(records);
         if self.signs_lists() {
-            // A turn is a transaction that can write both the stream and the events of the lists.
             return self.change_in_turn(|_| Ok(records)).await;
         }
         Ok(self.publish(records).await?)
     }
 
-    /// Removes an entry's allowance, or its ban if `allowed` is false. Returns the change's number, or `None` if there
-    /// was nothing to remove.
-    ///
-    /// `entry` is the change that does so: it names the entry, and has no value. An entry that the configuration lists
-    /// cannot be lifted.
+    /// Removes an entry's allowance, or its ban if `allowed` is false. `entry` is a change without a value. Returns the
+    /// change's number, or `None` if there was nothing to remove. An entry that the configuration lists cannot be
+    /// lifted.
     pub(crate) async fn lift(
         &self,
         by: Operator,
@@ -436,8 +218,8 @@ impl Node {
         let at = self.clock.now();
 
         let mut changes = Vec::new();
-        let mut others = Vec::new();
-        let mut undone = Vec::new();
+        let mut unchecked = Vec::new();
+        let mut readmitted = Vec::new();
         for number in numbers {
             let made = settings
                 .stored
@@ -451,26 +233,22 @@ impl Node {
                 )));
             }
 
-            // The first change of `undoing` restores the entry's earlier value, and is checked. If that brings back a
-            // deleted role, further changes restore the role's rights. For a member, `earlier_end` restores the time at
-            // which the membership was to end. Those records commit with the first, unchecked.
+            // Only the change that restores the entry's earlier value is checked. The rights of a deleted role and the
+            // end of a membership commit with it, unchecked.
             let mut undoing = made.undoing().into_iter();
             changes.extend(undoing.next());
-            others.extend(undoing.map(|change| Record::Change { change, by, at }));
-            others.extend(settings.earlier_end(made));
-            undone.extend(key_of(made.change.subject, &made.change.entry).map(|key| (key, made.at)));
+            unchecked.extend(undoing.map(|change| Record::Change { change, by, at }));
+            unchecked.extend(settings.earlier_end(made));
+            readmitted.extend(key_of(made.change.subject, &made.change.entry).map(|key| (key, made.at)));
         }
-        undone.retain(|(key, _)| !settings.is_member(key) && !settings.is_banned(key));
+        readmitted.retain(|(key, _)| !settings.is_member(key) && !settings.is_banned(key));
 
-        let number = self.change_all(by, changes, others).await?;
-        self.extensions.membership.reinstate(self, undone).await?;
+        let number = self.change_all(by, changes, unchecked).await?;
+        self.extensions.membership.reinstate(self, readmitted).await?;
         Ok(number)
     }
 
     /// Waits until the leader has hidden, restored or deleted the events of a change, and of all changes before it.
-    ///
-    /// The leader is the node that does the relay's background work. `pending` holds the effects that it has yet to
-    /// carry out, ordered by the numbers of their changes.
     pub(crate) async fn carried_out(&self, number: i64) {
         self.wait_for(|settings| {
             settings

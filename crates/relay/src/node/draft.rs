@@ -1,11 +1,4 @@
 //! Changes of the settings that are decided in a write turn, and commit together with the relay's lists (RELAY-54).
-//!
-//! A *node* is one of the processes that serve the relay. The settings are stored as a stream of *records*, which every
-//! node applies in order. The *lists* are signed events in which the relay publishes its members and rooms, so they
-//! must change whenever those settings do.
-//!
-//! A *write turn* (`Turn`) is a transaction during which other writers wait. It can write both events and streams, the
-//! latter through `turn.effects()`.
 
 use std::sync::Arc;
 
@@ -84,7 +77,6 @@ impl Node {
         &self,
         decide: impl FnOnce(&Settings) -> Result<Vec<Record>, String>,
     ) -> Result<i64, ChangeError> {
-        // If this node goes silent during a short turn, the other nodes can soon write again (DB-39).
         let mut turn = self.begin_short().await?;
         let mut draft = SettingsDraft::begin(self, &mut turn).await?;
         let records = decide(&draft.after).map_err(ChangeError::Invalid)?;

@@ -1,17 +1,10 @@
 //! The traits through which the relay's core calls its optional features, without depending on their types.
 //!
-//! A `Node` is a relay's open store with its settings. Each feature, such as rooms (NIP-29 groups) or uploaded files,
-//! implements `Part` for the state that it stores. The core calls all parts at a start, in a check, and in these
-//! operations on two stores:
+//! Each feature, such as rooms or uploaded files, implements [`Part`] for the state that it stores. The core calls all
+//! parts at a start, in a check, and in these operations on two stores:
 //!
-//! - A *copy* moves the relay to another store. `Transfer` holds the source and the destination.
-//! - A *restore* replaces the store with a backup. `Restore` holds the replaced store, the restored one, and a report
-//!   for the operator.
-//! - A *merge* adds the events of another store, the source, to this one. It also uses `Restore`.
-//!
-//! A public key has *vanished* if its owner has asked the relay to delete all its data (NIP-62). The *quarantine* holds
-//! removed events until they come back or are deleted. A *record* is one stored change of the settings or of a room. A
-//! *list* is a signed event in which the relay publishes its members.
+//! - A *copy* moves the relay to another store ([`Transfer`]).
+//! - A *restore* replaces the store with a backup, and a *merge* adds the events of another store ([`Restore`]).
 
 use std::{any::Any, collections::HashMap, sync::Arc};
 
@@ -90,7 +83,7 @@ impl Problem {
     }
 }
 
-/// The keys that have vanished, each with the time of its request.
+/// The keys that have *vanished*, each with the time of its request to delete all its data (NIP-62).
 pub(crate) type Vanished = HashMap<PublicKey, i64>;
 
 /// The seconds by which a client's clock may be behind, so that its request to vanish seems older than its membership.
@@ -103,10 +96,9 @@ pub(crate) fn ends_membership(requested_at: i64, joined_at: i64, now: i64) -> bo
 }
 
 /// The boxed future that the methods of `Part` and `Copier` return.
-pub(crate) type Work<'w, T = ()> = BoxFuture<'w, Result<T, Box<dyn std::error::Error + Send + Sync>>>;
+pub(crate) type PartFuture<'w, T = ()> = BoxFuture<'w, Result<T, Box<dyn std::error::Error + Send + Sync>>>;
 
-/// The default of a method that has nothing to do.
-fn nothing<T: Default + Send + 'static>() -> Work<'static, T> {
+fn ready_default<T: Default + Send + 'static>() -> PartFuture<'static, T> {
     Box::pin(async { Ok(T::default()) })
 }
 
@@ -124,13 +116,13 @@ pub(crate) trait Part: Any + Send + Sync {
     }
 
     /// Finds the faults in its data, and repairs them if asked to.
-    fn check<'n>(&'n self, _node: &'n Node, _repair: bool) -> Work<'n, Vec<Problem>> {
-        nothing()
+    fn check<'n>(&'n self, _node: &'n Node, _repair: bool) -> PartFuture<'n, Vec<Problem>> {
+        ready_default()
     }
 
     /// Removes its data about keys that have vanished. A second call does nothing.
-    fn forget<'n>(&'n self, _node: &'n Node, _vanished: &'n Vanished) -> Work<'n> {
-        nothing()
+    fn forget<'n>(&'n self, _node: &'n Node, _vanished: &'n Vanished) -> PartFuture<'n> {
+        ready_default()
     }
 
     /// Counts the part's uploaded files that a ban of this author or event would hide.
@@ -152,8 +144,8 @@ pub(crate) trait Part: Any + Send + Sync {
     }
 
     /// Its lines of the health report (RELAY-107).
-    fn findings<'n>(&'n self, _node: &'n Node) -> Work<'n, Vec<Finding>> {
-        nothing()
+    fn findings<'n>(&'n self, _node: &'n Node) -> PartFuture<'n, Vec<Finding>> {
+        ready_default()
     }
 
     /// Returns `true` while the part denies some access because one of its records cannot be read.
@@ -163,27 +155,27 @@ pub(crate) trait Part: Any + Send + Sync {
 
     /// Applies to the restored store the restrictions, such as bans, that were made after the backup. It reports the
     /// later changes that are lost (RELAY-104).
-    fn carry_over<'n>(&'n self, _restore: &'n Restore) -> Work<'n> {
-        nothing()
+    fn carry_over<'n>(&'n self, _restore: &'n Restore) -> PartFuture<'n> {
+        ready_default()
     }
 
     /// Reports the members and roles that only the replaced store or the source of a merge has. It grants them again if
     /// the operator has asked for that (RELAY-163).
-    fn carry_grants<'n>(&'n self, _restore: &'n Restore) -> Work<'n> {
-        nothing()
+    fn carry_grants<'n>(&'n self, _restore: &'n Restore) -> PartFuture<'n> {
+        ready_default()
     }
 
     /// Adds the source's data other than events, such as uploaded files, in a merge. If the source belongs to another
     /// relay, the data is only counted (RELAY-161).
-    fn merge<'n>(&'n self, _restore: &'n Restore, _is_same_relay: bool) -> Work<'n> {
-        nothing()
+    fn merge<'n>(&'n self, _restore: &'n Restore, _is_same_relay: bool) -> PartFuture<'n> {
+        ready_default()
     }
 
     /// Signs the lists and membership events that are missing or outdated after a merge or a restore (RELAY-166).
     /// `went_back` is true after a restore. Clients may then have newer lists than the store, so all lists get a new
     /// date.
-    fn republish<'n>(&'n self, _node: &'n Node, _went_back: bool) -> Work<'n> {
-        nothing()
+    fn republish<'n>(&'n self, _node: &'n Node, _went_back: bool) -> PartFuture<'n> {
+        ready_default()
     }
 
     /// Returns `false` if a merge must leave out this event of its source (RELAY-105).
@@ -204,27 +196,27 @@ pub(crate) trait Part: Any + Send + Sync {
 
     /// Announces events that are about to come back from the quarantine or a backup, so that the part does not treat
     /// them as new. A last call with no ids says that no more follow.
-    fn restoring<'n>(&'n self, _node: &'n Node, _ids: &'n [EventId]) -> Work<'n> {
-        nothing()
+    fn restoring<'n>(&'n self, _node: &'n Node, _ids: &'n [EventId]) -> PartFuture<'n> {
+        ready_default()
     }
 }
 
 /// Copies one part. Each step can be repeated. It makes the destination equal to the source, or says why it cannot.
 pub(crate) trait Copier: Send {
     /// Fails if the destination cannot become a copy. It writes nothing.
-    fn check<'t>(&'t mut self, _transfer: &'t Transfer) -> Work<'t> {
-        nothing()
+    fn check<'t>(&'t mut self, _transfer: &'t Transfer) -> PartFuture<'t> {
+        ready_default()
     }
 
     /// Copies the data that the destination must have before it gets further events. It runs before each page of
     /// events.
-    fn before_events<'t>(&'t mut self, _transfer: &'t Transfer) -> Work<'t> {
-        nothing()
+    fn before_events<'t>(&'t mut self, _transfer: &'t Transfer) -> PartFuture<'t> {
+        ready_default()
     }
 
     /// Copies the rest, once the events have caught up.
-    fn after_events<'t>(&'t mut self, _transfer: &'t Transfer) -> Work<'t> {
-        nothing()
+    fn after_events<'t>(&'t mut self, _transfer: &'t Transfer) -> PartFuture<'t> {
+        ready_default()
     }
 }
 
@@ -237,14 +229,13 @@ pub(crate) struct SettingsDiff<'s> {
 
 /// Invites, and the lists in which the relay publishes its members.
 pub(crate) trait Membership: Send + Sync {
-    /// Returns the initial value of this feature's own state within the settings (its *annex*), such as the invites.
+    /// Returns the initial value of this feature's state within the settings.
     fn annex(&self) -> Arc<dyn Annex>;
 
     /// Returns `true` if the relay publishes lists, so that a change of the settings must call `sign_lists`.
     fn signs_lists(&self, settings: &Settings) -> bool;
 
-    /// Signs each list that differs from the settings, and returns their kinds and names. `turn` is the write
-    /// transaction that stores them.
+    /// Signs each list that differs from the settings, and returns their kinds and names.
     fn sign_lists<'t>(
         &'t self,
         node: &'t Node,
@@ -272,12 +263,11 @@ pub(crate) trait Membership: Send + Sync {
         code: String,
     ) -> BoxFuture<'n, Result<serde_json::Value, ChangeError>>;
 
-    /// True if a `REQ` asks for an invite.
-    fn is_asked(&self, settings: &Settings, filters: &[Filter]) -> bool;
+    fn asks_for_invite(&self, settings: &Settings, filters: &[Filter]) -> bool;
 
     /// Returns the event with an invite code for a client that has authenticated `keys`. A client that may not invite
     /// gets an error that closes its `REQ`, or `None` if the `REQ` has other filters too.
-    fn answer<'n>(
+    fn invite_event<'n>(
         &'n self,
         node: &'n Node,
         keys: &'n [PublicKey],
@@ -296,8 +286,7 @@ impl Node {
 
     /// The number of uploaded files that a ban hides, that its end brings back, or that its purge deletes.
     pub(crate) async fn count_files(&self, change: &Change) -> Result<u64, esker_events_api::Error> {
-        // A ban names its target itself. A purge, which deletes the quarantined events of a ban, has only the ban's
-        // number (its `case`) as its entry, so the target is looked up.
+        // A ban names its target itself. A purge has only the ban's case as its entry.
         let purged = change
             .entry
             .parse()

@@ -1,12 +1,7 @@
 //! Reads the contact lists that give groups their members (RELAY-27).
 //!
-//! A *group* is a set of authors with their own permissions and limits. Its *circle* is everybody whom some keys
-//! follow, directly or within a number of steps. A `Circle` has those keys and that number. To *resolve* it is to read
-//! the contact lists that give its members (`Followed`).
-//!
-//! The members are part of the node's settings, which `Node::swap` replaces atomically. The lock `Node::resolving`
-//! keeps an older result from replacing a newer one. The *quarantine* holds the events of bans until they are restored
-//! or deleted.
+//! To *resolve* a [`Circle`] is to read the contact lists that give its members. Those are part of the node's settings,
+//! so they change in one step.
 
 use std::sync::Arc;
 
@@ -21,7 +16,7 @@ pub(super) const AUTHORS_PER_QUERY: usize = 300;
 
 /// Which contact lists count.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Lists {
+pub(crate) enum ContactLists {
     /// Those in the store.
     Stored,
     /// Also those in the quarantine, which undoing a ban would bring back.
@@ -34,8 +29,7 @@ pub(crate) struct Resolved(Vec<(Circle, Arc<Followed>)>);
 impl Resolved {
     /// Gives the groups their members, and returns whether that changed anything.
     pub(crate) fn apply(&self, settings: &mut Settings) -> bool {
-        // `Settings::resolve` sets the members, and returns whether they have changed. `count`, unlike `any`, calls it
-        // for every circle.
+        // `count`, unlike `any`, resolves every circle.
         let changes = self
             .0
             .iter()
@@ -44,7 +38,7 @@ impl Resolved {
     }
 }
 
-impl Lists {
+impl ContactLists {
     /// Reads the members of the groups that have them from contact lists.
     pub(crate) async fn resolve(self, store: &dyn EventStore, rules: &Rules) -> Result<Resolved, Error> {
         let mut resolved: Vec<(Circle, _)> = Vec::new();
@@ -56,8 +50,7 @@ impl Lists {
 
             let mut followed = Followed::new(&circle);
 
-            // Search breadth first: `at(hops)` gives the keys that are this many follows away from the circle's own
-            // keys, `circle.of`.
+            // Search breadth first.
             for hops in 0..circle.steps {
                 for authors in followed.at(hops).chunks(AUTHORS_PER_QUERY) {
                     for list in self.of(store, authors).await? {
@@ -101,18 +94,18 @@ impl Node {
     /// Reads the contact lists again, and returns whether anything has changed.
     pub(crate) async fn resolve_groups(&self) -> Result<bool, Error> {
         let _resolving = self.resolving.lock().await;
-        let resolved = Lists::Stored
+        let resolved = ContactLists::Stored
             .resolve(&*self.store, &self.snapshot().rules)
             .await?;
-        Ok(self.swap(|settings| resolved.apply(settings)))
+        Ok(self.swap_settings(|settings| resolved.apply(settings)))
     }
 
     /// Changes the configuration, once the members of its groups are known. After an error, nothing is changed.
     pub(crate) async fn reconfigure(&self, edit: impl FnOnce(&mut Rules)) -> Result<(), Error> {
         let _resolving = self.resolving.lock().await;
         let rules = Self::edited(&self.settings(), edit);
-        let resolved = Lists::Stored.resolve(&*self.store, &rules).await?;
-        self.swap(|settings| {
+        let resolved = ContactLists::Stored.resolve(&*self.store, &rules).await?;
+        self.swap_settings(|settings| {
             settings.configure(rules);
             resolved.apply(settings);
             true

@@ -1,18 +1,18 @@
 //! The stream of settings as it is stored: each record has an id, a number and a second copy (RELAY-101).
 //!
-//! The changes that operators make at run time, such as bans, are appended to a durable stream as *records*. A lost
-//! record could lift a ban, so each is stored twice. A reader can then detect damage, and usually recover from it.
+//! A lost record could lift a ban, so each is stored twice. A reader can then detect damage, and usually recover from
+//! it.
 //!
-//! Each entry of the stream (`StreamEvent`, not a Nostr event) has a payload and a text `key`. The payload is the
-//! record's JSON. The key holds the second copy, as `CHECKSUM ID NUMBER JSON`:
+//! The payload of each [`StreamEvent`] is the record's JSON. Its key holds the second copy, as `CHECKSUM ID NUMBER
+//! JSON`:
 //!
 //! - `ID` is a hash of the JSON, so it is the same in every store, and tells whether the payload is intact.
 //! - `NUMBER` is the record's number in the store that it was copied from, or `-`. Then the number is the offset, or one more than
 //!   the number before if that is greater.
 //! - `CHECKSUM` is a hash of the rest of the key.
 //!
-//! A record's *offset* is its position in this store's stream. Its *number* is how operators know it, and stays the
-//! same when it is copied to another store.
+//! A record's offset is its position in this store's stream. Its *number* is how operators know it, and stays the same
+//! when it is copied to another store.
 
 use esker_coord_runtime::{Error, NewEvent, Stream, StreamEvent};
 use esker_nostr::hex;
@@ -157,8 +157,6 @@ pub(super) fn is_gap(read: i64, up_to: i64) -> bool {
 }
 
 /// A reader's position in the stream.
-///
-/// It holds the offset, the number and the id of the last record that was read.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct JournalCursor {
     pub(crate) offset: i64,
@@ -186,7 +184,6 @@ impl JournalCursor {
         let mut before = self.offset;
         for event in &events {
             // One placeholder stands for all records that are missing before this event.
-            // `before` is the offset of the previous event.
             if is_gap(std::mem::replace(&mut before, event.offset), event.offset - 1) {
                 self.number += 1;
                 entries.push(JournalEntry::missing(event.offset - 1, self.number));

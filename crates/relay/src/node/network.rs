@@ -88,7 +88,7 @@ impl Node {
         }
 
         if *settings.networks != networks {
-            self.swap(|settings| {
+            self.swap_settings(|settings| {
                 settings.networks = Arc::new(networks);
                 true
             });

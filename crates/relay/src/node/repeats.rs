@@ -32,7 +32,7 @@ impl Node {
             let event = Target::of(change)
                 .and_then(Target::event)
                 .and_then(|id| banned.get(&id));
-            event.is_some_and(|event| settings.hides(event).is_none())
+            event.is_some_and(|event| settings.ban_hiding(event).is_none())
         };
 
         Ok(changes

@@ -2,10 +2,8 @@
 //!
 //! A backup lacks everything that happened after it. Some of that, such as a ban, must not be undone by a restore.
 //!
-//! A *part* is one kind of the relay's stored state, such as the settings or the rooms. Each part gets a `Restore`,
-//! repeats such decisions in the restored store, and counts what it has kept and lost. A *merge*, which adds the events
-//! of another store to this one, uses the same type. A *grant* is a membership or a role. A key has *vanished* if its
-//! owner has asked for the deletion of all its data (NIP-62).
+//! Each part gets a [`Restore`], repeats such decisions in the restored store, and counts what it has kept and lost. A
+//! merge uses the same type. A *grant* is a membership or a role.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -80,7 +78,6 @@ impl Restore {
         self.later_bans.contains(&target)
             || match target {
                 Target::Author(key) => settings.is_banned(&key),
-                // Only a banned event has a case, which is the number of its ban.
                 Target::Event(_) => settings.stored.case_of(target).is_some(),
             }
     }
@@ -112,18 +109,18 @@ impl Restore {
     }
 
     /// Counts items of the sort `name` that were carried over.
-    pub(crate) fn keep(&self, name: &'static str, count: usize) {
+    pub(crate) fn count_kept(&self, name: &'static str, count: usize) {
         add(&mut self.carried.lock().kept, name, count);
     }
 
     /// Counts items of the sort `name` that only the previous store has.
-    pub(crate) fn lose(&self, name: &'static str, count: usize) {
+    pub(crate) fn count_lost(&self, name: &'static str, count: usize) {
         add(&mut self.carried.lock().lost, name, count);
     }
 
-    /// As `lose`, for items that cannot be read.
-    pub(crate) fn lose_to_damage(&self, name: &'static str, count: usize) {
-        self.lose(name, count);
+    /// As `count_lost`, for items that cannot be read.
+    pub(crate) fn count_damaged(&self, name: &'static str, count: usize) {
+        self.count_lost(name, count);
         self.carried.lock().has_damage |= count > 0;
     }
 }

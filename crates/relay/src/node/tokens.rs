@@ -1,7 +1,7 @@
 //! Tokens that work only once on all nodes together, such as signed requests and sign-in links (RELAY-40).
 //!
-//! A *node* is one of the relay processes that share a store. All nodes read the stream of the relay's settings in the
-//! same order. To use a token, a node appends a numbered record to that stream, and the token's first record wins.
+//! All nodes read the stream of settings in the same order. To use a token, a node appends a record to that stream, and
+//! the token's first record wins.
 
 use std::collections::{HashMap, VecDeque};
 

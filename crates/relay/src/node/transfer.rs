@@ -1,14 +1,11 @@
 //! Helpers that copy a relay's state, other than its events, into another store (RELAY-103). Each feature that has
 //! stored state calls them through a `Transfer`.
 //!
-//! A `Node` gives access to one store, which has two sides. The *event store* has the events, their change log, and
-//! named values called *blobs*. The *coordination store* has *objects* (queues, streams and schedules), and named
-//! values called *secrets*. A secret's row holds its name and then its value. A *job database* has only the
-//! coordination side. The code calls the destination `target`.
+//! The event store has named blobs. The coordination store has secrets, and *objects*: queues, streams and schedules.
 //!
-//! A copy can be run repeatedly, and a later *run* must not overwrite what the destination has changed meanwhile. So
-//! the destination keeps a *baseline* for each object: the object's hashes in both stores after it was last copied. A
-//! run replaces an object only if the source has changed it, and the destination either has not or has no data in it.
+//! A copy can be repeated, and must not overwrite what the destination has changed meanwhile. So the destination keeps
+//! a [`Baseline`] for each object. A copy replaces an object only if the source has changed it, and the destination
+//! either has not or has no data in it.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -31,7 +28,7 @@ type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + 
 pub(crate) struct Transfer {
     pub(crate) source: Arc<Node>,
     pub(crate) target: Arc<Node>,
-    /// The end of the destination's change log before the first run. The events up to that offset were not copied.
+    /// The end of the destination's change log before the first copy. The events up to that offset were not copied.
     pub(crate) first_offset: i64,
     /// Identifies the source among all that were copied into this destination.
     pub(crate) origin: u64,
@@ -71,7 +68,6 @@ fn tables(node: &Node) -> Result<&dyn Tables> {
         .ok_or("this store cannot be copied")?)
 }
 
-/// Reads a table page by page.
 struct TablePager<'n> {
     node: &'n Node,
     table: Table,
@@ -120,8 +116,8 @@ async fn fingerprint(node: &Node, kind: ObjectKind, name: &str) -> Result<Finger
             // A queue's settings are not data, and neither is a stream's counter that is still 0.
             has_data |= table != Table::Queue && rows[0] != [Cell::Integer(0)];
             for cell in rows.iter().flatten() {
-                // The table, a null flag and the integer or length come first, so that different cells cannot run
-                // together into the same bytes.
+                // The table, a null flag and the integer or length come first, so that different cells cannot yield the
+                // same bytes.
                 let length = cell.bytes().len() as u64;
                 hash.update([table as u8, u8::from(*cell == Cell::Null)]);
                 hash.update(cell.integer().unwrap_or(length.cast_signed()).to_le_bytes());
@@ -137,7 +133,7 @@ async fn fingerprint(node: &Node, kind: ObjectKind, name: &str) -> Result<Finger
     })
 }
 
-/// Reads all secrets of a store.
+/// Reads all secrets of a store. Each row has a name and a value.
 async fn secrets(node: &Node) -> Result<Vec<Row>> {
     let mut pages = TablePager::new(node, Table::Secrets, "");
     let mut all = Vec::new();
@@ -178,16 +174,15 @@ impl Transfer {
     }
 
     /// Copies the secrets whose names pass a test. The destination keeps those that it has.
-    pub(crate) async fn copy_secrets(&self, test: impl Fn(&str) -> bool) -> Result {
+    pub(crate) async fn copy_secrets(&self, is_wanted: impl Fn(&str) -> bool) -> Result {
         let present = secrets(&self.target).await?;
         let mut wanted = secrets(&self.source).await?;
-        wanted.retain(|row| test(name_of(row)) && !present.contains(row));
+        wanted.retain(|row| is_wanted(name_of(row)) && !present.contains(row));
 
-        // A remaining secret whose name the destination has must have a different value there.
-        for taken in wanted.extract_if(.., |row| present.iter().any(|other| other[0] == row[0])) {
+        for conflicting in wanted.extract_if(.., |row| present.iter().any(|other| other[0] == row[0])) {
             self.omit(format!(
                 "the secret `{}` was not copied because the destination store has another; to keep it, copy to a new store",
-                name_of(&taken)
+                name_of(&conflicting)
             ));
         }
 
@@ -250,10 +245,10 @@ impl Transfer {
 
     /// Copies each object whose name passes a test (CX-15). The destination's names are included, so that an object
     /// which was copied before and has since been deleted in the source is deleted in the destination too.
-    pub(crate) async fn copy_objects(&self, kind: ObjectKind, test: impl Fn(&str) -> bool) -> Result {
+    pub(crate) async fn copy_objects(&self, kind: ObjectKind, is_wanted: impl Fn(&str) -> bool) -> Result {
         let present = tables(&self.target)?.names(kind).await?;
         let mut names: BTreeSet<_> = self.objects(kind).await?.into_iter().chain(present).collect();
-        names.retain(|name| test(name));
+        names.retain(|name| is_wanted(name));
         if kind == ObjectKind::Queue && !names.is_empty() {
             // Raise the destination's counter of job ids first, so that its new jobs do not take the ids of copied
             // ones.
@@ -290,17 +285,22 @@ impl Transfer {
     }
 
     /// Adds the rows of a table whose first cell passes a test.
-    pub(crate) async fn copy_rows(&self, table: Table, name: &str, test: impl Fn(&str) -> bool) -> Result {
+    pub(crate) async fn copy_rows(
+        &self,
+        table: Table,
+        name: &str,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result {
         let mut pages = TablePager::new(&self.source, table, name);
         while let Some(mut rows) = pages.next().await? {
-            rows.retain(|row| test(name_of(row)));
+            rows.retain(|row| is_wanted(name_of(row)));
             tables(&self.target)?.write(table, name.to_owned(), rows).await?;
         }
         Ok(())
     }
 
-    /// Replaces an object, unless the destination has changed it since the last run. Returns `None` on success or if
-    /// there is nothing to do, and otherwise the reason why the object was not copied.
+    /// Replaces an object, unless the destination has changed it since the last copy. Returns the reason if it could
+    /// not be copied.
     async fn copy_object(
         &self,
         kind: ObjectKind,
@@ -309,17 +309,17 @@ impl Transfer {
     ) -> Result<Option<String>> {
         let source = fingerprint(&self.source, kind, name).await?;
 
-        // There is nothing to do if the source is unchanged since the last run, or has never had the object.
-        let is_known = baseline.as_ref().map_or(!source.exists, |known| {
+        // There is nothing to do if the source is unchanged since the last copy, or has never had the object.
+        let is_source_unchanged = baseline.as_ref().map_or(!source.exists, |known| {
             known.source.as_ref() == Some(&source.hash)
         });
-        if is_known {
+        if is_source_unchanged {
             return Ok(None);
         }
 
         let mut target = fingerprint(&self.target, kind, name).await?;
         if target != source {
-            // The destination's object may be replaced if it is as the last run left it, or if that run was
+            // The destination's object may be replaced if it is as the last copy left it, or if that copy was
             // interrupted.
             let is_untouched =
                 baseline.is_some_and(|known| known.target.is_none_or(|hash| hash == target.hash));
@@ -332,7 +332,7 @@ impl Transfer {
                 return Ok(Some(obstacle));
             }
 
-            // If the copy is interrupted, this baseline tells the next run that it may replace the object.
+            // If this copy is interrupted, this baseline tells the next one that it may replace the object.
             let unfinished = Baseline {
                 origin: Some(self.origin),
                 source: None,

@@ -58,7 +58,9 @@ impl Node {
             .collect();
 
         let settings = self.snapshot();
-        all.retain(|(event, _)| settings.hides(event).is_none() && event.tags().all(|tag| tag.name() != "h"));
+        all.retain(|(event, _)| {
+            settings.ban_hiding(event).is_none() && event.tags().all(|tag| tag.name() != "h")
+        });
         all.sort_by_key(|(event, _)| (event.kind(), Reverse(event.created_at()), event.id()));
         all.dedup_by_key(|(event, _)| event.id());
 

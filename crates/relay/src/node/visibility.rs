@@ -1,18 +1,10 @@
 //! The events that a reader sees, on every path out of the store (RELAY-58, 98).
 //!
-//! A *guard* is a test that hides events from a reader. A [`Visibility`] is the guard of one reader. It hides two
-//! things:
+//! A [`Visibility`] is the guard of one reader. It hides two things:
 //!
 //! - Banned events. A ban is in force at once, but moving its events out of the store takes time.
-//! - The events that the [`VisibilityRule`] hides. The code for *rooms* (NIP-29 groups) implements that rule, so the
-//!   relay's core need not know about rooms.
-//!
-//! A `Node` is this process of the relay, and `node.extensions.visibility` is its rule. `Guarded` wraps a store so that
-//! all reads pass a guard, and `Canonical` is a view of an event's stored bytes.
-//!
-//! An *answer* is a reply, reaction, zap or report that names another event, its *parent*, and so belongs to the
-//! parent's room. A *held* reply is one that only its author can read, because its parent is missing and may belong to
-//! a private room. A *stranger* is a reader who has not authenticated any key.
+//! - The events that the [`VisibilityRule`] hides. The rooms implement that rule, so the relay's core need not know
+//!   about them.
 
 use std::sync::Arc;
 
@@ -42,7 +34,7 @@ pub(crate) struct Viewer {
     /// The ids of the rooms that the reader may read like a member, whatever its keys.
     pub(crate) guest_of: SortedList<Box<str>>,
     /// True if the relay hosts rooms. The events of a room that the relay does not know are then hidden from everybody.
-    pub(crate) is_host: bool,
+    pub(crate) hosts_rooms: bool,
     /// True for a reader that the operator has set up, such as a hook. Its keys need no membership of the relay.
     pub(crate) is_configured: bool,
     /// True if the viewer moderates for the relay, and so sees the reports in the rooms that it reads.
@@ -85,9 +77,9 @@ pub(crate) trait VisibilityRule: Send + Sync {
     /// age does not matter. Returns `None` if rooms do not concern the event.
     fn admits(&self, node: &Node, event: &Event) -> Option<Result<(), PrefixedReason>>;
 
-    /// Decides whether to store an answer that names no room, by the room of its parent. `now` is the current time for
-    /// a client's event, and `None` for an event from another relay.
-    fn admits_answer<'v>(
+    /// Decides whether to store a reply that names no room, by the room of its parent. `now` is the current time for a
+    /// client's event, and `None` for an event from another relay.
+    fn admits_reply<'v>(
         &'v self,
         node: &'v Node,
         event: &'v Event,
@@ -188,7 +180,7 @@ impl Node {
         let settings = self.settings();
         Visibility {
             viewer: Viewer {
-                is_host: settings.hides_unknown_rooms(),
+                hosts_rooms: settings.hides_unknown_rooms(),
                 is_configured: false,
                 node: Arc::clone(self),
                 keys,
@@ -214,20 +206,19 @@ impl Node {
         }
     }
 
-    /// Returns the store as a stranger sees it, for a synchronisation with another relay, and `filter` adapted to it.
-    pub(crate) fn public_view(self: &Arc<Self>, filter: Filter) -> (Arc<dyn EventStore>, Filter) {
+    /// Returns the store as a stranger sees it, for a sync with another relay, and the filters adapted to it.
+    pub(crate) fn public_view(self: &Arc<Self>, filters: Vec<Filter>) -> (Arc<dyn EventStore>, Vec<Filter>) {
         let store = Arc::clone(&self.store);
         if !self.extensions.visibility.is_active(&self.settings()) {
-            return (store, filter);
+            return (store, filters);
         }
         let guard = self.visibility(SortedList::default()).for_new_events();
 
-        // `without_records` excludes the internal events in which the relay stores the state of rooms. As a side
-        // effect, the filter is more than a time range, so a reconciliation (NIP-77) reads the matching events once,
-        // instead of asking the store for sums of ids in each step.
+        // As a side effect of `without_records`, a filter is more than a time range. A reconciliation then reads the
+        // matching events once, instead of asking the store for sums of ids in each step.
         (
             Arc::new(Guarded::new(store, Arc::new(OutgoingGuard(guard)))),
-            without_records(filter),
+            filters.into_iter().map(without_records).collect(),
         )
     }
 }
@@ -275,7 +266,10 @@ impl Visibility {
 
     /// Wraps the receiver of a subscription's live events, so that it gets only those that the reader sees.
     pub(crate) fn guard_sink(self, sink: Arc<dyn Sink>) -> Arc<dyn Sink> {
-        Arc::new(GuardedSink(self.for_new_events(), sink))
+        Arc::new(GuardedSink {
+            guard: self.for_new_events(),
+            sink,
+        })
     }
 }
 
@@ -288,7 +282,7 @@ impl Guard for Visibility {
         let is_banned = self
             .bans
             .as_ref()
-            .is_some_and(|settings| settings.hides(&event).is_some());
+            .is_some_and(|settings| settings.ban_hiding(&event).is_some());
         !is_banned && self.rule().sees(&self.viewer, event)
     }
 
@@ -323,20 +317,22 @@ impl Guard for OutgoingGuard {
     }
 }
 
-/// The receiver of a subscription's live events, behind a guard. `wants` applies the guard, and the other calls are
-/// forwarded.
-struct GuardedSink(Visibility, Arc<dyn Sink>);
+/// The receiver of a subscription's live events, behind a guard.
+struct GuardedSink {
+    guard: Visibility,
+    sink: Arc<dyn Sink>,
+}
 
 impl Sink for GuardedSink {
     fn wants(&self, event: &Event) -> bool {
-        self.0.sees(Canonical::new(event.stored()))
+        self.guard.sees(Canonical::new(event.stored()))
     }
 
     fn deliver(&self, offset: Option<i64>, event: &Bytes) {
-        self.1.deliver(offset, event);
+        self.sink.deliver(offset, event);
     }
 
     fn in_force(&self, last: Option<i64>) {
-        self.1.in_force(last);
+        self.sink.in_force(last);
     }
 }

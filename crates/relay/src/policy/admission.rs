@@ -1,11 +1,7 @@
 //! The policy that applies the relay's settings to incoming events, and its exceptions (RELAY-36, 38).
 //!
-//! A *policy* accepts or refuses each event that is offered to the relay. If a policy refuses, the caller asks `waiver`
-//! whether the exception overrides that refusal.
-//!
-//! To *withdraw* events is to send a deletion request (NIP-09) or a request to vanish (NIP-62). An author may do that
-//! even after losing the right to write. An event's *owner* is the key that may delete it: its author, or the recipient
-//! of a gift wrap. The *quarantine* holds removed events, such as those of a ban, which may yet be restored.
+//! If any policy refuses an event, [`waiver`] decides whether an exception overrides that. An author may withdraw
+//! events even after losing the right to write.
 
 use std::{fmt, sync::Arc};
 
@@ -18,7 +14,7 @@ use crate::{
     counters::Refusal,
     node::Node,
     reason::PrefixedReason,
-    settings::{Write, is_withdrawal},
+    settings::{WriteRequest, is_withdrawal},
 };
 
 const RELAY_LIST: u16 = 10_002;
@@ -29,8 +25,7 @@ const ADDRESSES: usize = 20;
 /// The number of newest events that each filter reads. A request counts only if it can remove one of them.
 const NEWEST: u64 = 10;
 
-/// Accepts the events that the settings of the running relay (`Node`) allow. There is one instance for each `Stage`:
-/// before and after the signature check.
+/// Accepts the events that the node's settings allow. There is one instance for each [`Stage`].
 pub(super) struct Admission(pub(super) Stage, pub(super) Arc<Node>);
 
 impl fmt::Debug for Admission {
@@ -46,7 +41,7 @@ impl Policy for Admission {
 
     fn check(&self, offered: &OfferedEvent<'_>) -> Answer {
         let keys = offered.client.map(|client| client.keys());
-        let write = Write {
+        let write = WriteRequest {
             event: offered.event,
             keys: keys.as_deref(),
             is_verified: self.0 == Stage::AfterSignature,
@@ -187,8 +182,8 @@ async fn in_quarantine(node: &Node, request: &Event) -> Result<bool, Error> {
 
     let targets = Targets::of(request);
     let is_reached = |event: Event| {
-        // `find` returns the events that the request names by id or by address. One that is named by id always counts.
-        // Any other counts only if it is not newer than the request, which `deletion::blocks` checks.
+        // An event that is named by id always counts. One that is named by address counts only if it is not newer than
+        // the request.
         let is_named = targets.name(event.id(), None) || deletion::blocks(request.created_at(), &event);
         is_named && event.owner() == request.pubkey()
     };

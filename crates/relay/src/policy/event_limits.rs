@@ -52,8 +52,6 @@ impl Policy for MaxTags {
 }
 
 /// Refuses the records of rooms, and kind 22242, which would let others authenticate as its author (NIP-42).
-///
-/// The records are events in which the relay itself stores the state of its rooms (NIP-29 groups).
 #[derive(Debug)]
 struct ReservedKinds;
 

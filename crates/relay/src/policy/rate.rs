@@ -113,7 +113,6 @@ impl Rate {
 }
 
 impl Policy for Rate {
-    /// The messages of remote signers and wallets do not count (RELAY-175).
     fn exempts_signers(&self) -> bool {
         true
     }
@@ -157,7 +156,6 @@ impl fmt::Debug for AuthorRate {
 }
 
 impl Policy for AuthorRate {
-    /// The messages of remote signers and wallets do not count (RELAY-175).
     fn exempts_signers(&self) -> bool {
         true
     }

@@ -29,9 +29,7 @@ pub(super) fn rate(node: Arc<Node>) -> impl Policy {
             return Answer::ACCEPT;
         }
 
-        // In IPv6, a whole /64 network counts as one sender.
         let address = subscriber_network(client.address());
-        // The refusal's text reads: "{name} may send {max} events per minute".
         let name = "for signers and wallets, your IP address";
         let counted = senders.lock().count(address, max, offered.now, name);
         Answer::of(Refusal::AddressRate, counted)

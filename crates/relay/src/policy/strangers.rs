@@ -1,10 +1,7 @@
 //! The rate and the daily budget of strangers. Both refuse events, and neither removes any (RELAY-99).
 //!
-//! A *member* is a key that the operator has allowed. A *stranger* is a client that has not authenticated as a member,
-//! and sends an event whose author is not one either. The rate limits the events per minute from each address. The
-//! budget limits the bytes per day, for all strangers together and for each address. A limit of 0 means none.
-//!
-//! `Senders` keeps a leaky bucket for each sender, so a used allowance comes back gradually.
+//! The rate limits the events per minute from each address. The budget limits the bytes per day, for all strangers
+//! together and for each address. A limit of 0 means none. A used allowance comes back gradually ([`Senders`]).
 
 use std::{fmt, net::IpAddr, sync::Arc};
 
@@ -67,7 +64,6 @@ impl fmt::Debug for StrangerLimits {
 }
 
 impl Policy for StrangerLimits {
-    /// These limits do not apply to the messages of remote signers and wallets (RELAY-175).
     fn exempts_signers(&self) -> bool {
         true
     }
@@ -100,7 +96,6 @@ impl Policy for StrangerLimits {
             return Answer::ACCEPT;
         }
 
-        // An IPv6 client counts by its /64 network. `name` describes the sender in the text of a refusal.
         let address = client.map(|client| subscriber_network(client.address()));
         let name = "without authenticating as a member, your IP address";
         if let Some(address) = address.filter(|_| rate > 0)

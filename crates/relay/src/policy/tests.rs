@@ -19,16 +19,16 @@ use crate::{
     counters::Refusal,
     limits::Limits,
     node::Node,
-    settings::{Fixed, Rules, Settings},
+    settings::{FixedSettings, Rules, Settings},
 };
 
 const NOW: i64 = 1_700_000_000;
 
 fn node(limits: &Limits, rules: Rules) -> Arc<Node> {
-    let fixed = Fixed {
+    let fixed = FixedSettings {
         indexes: esker_events_api::Indexes::default(),
         limits: limits.clone(),
-        ..Fixed::default()
+        ..FixedSettings::default()
     };
     let store = MemoryStore::open(esker_events_api::Options::default());
     Node::in_memory(Arc::new(store), Settings::new(fixed, rules))
@@ -411,7 +411,7 @@ async fn relay_23_only_a_changed_program_gets_a_new_timeout_for_the_waiting_even
         time::{Duration, SystemTime},
     };
 
-    use super::plugin::{Plugin, Source};
+    use super::plugin::{EventSource, Plugin};
 
     let event = Keys::from_seed(1).sign(1, NOW, &[] as &[Vec<&str>], "");
     for (is_changed, seconds_until_refusal) in [(false, 10), (true, 19)] {
@@ -425,7 +425,7 @@ async fn relay_23_only_a_changed_program_gets_a_new_timeout_for_the_waiting_even
 
         // The clock is paused, so these times are exact.
         let began = tokio::time::Instant::now();
-        let first = plugin.ask(&event, &Source::Stored);
+        let first = plugin.ask(&event, &EventSource::Stored);
         tokio::time::sleep(Duration::from_secs(9)).await;
         if is_changed {
             fs::File::open(&path)
@@ -433,7 +433,7 @@ async fn relay_23_only_a_changed_program_gets_a_new_timeout_for_the_waiting_even
                 .set_modified(SystemTime::UNIX_EPOCH)
                 .unwrap();
         }
-        let _second = plugin.ask(&event, &Source::Stored);
+        let _second = plugin.ask(&event, &EventSource::Stored);
 
         assert!(!matches!(first.await, Verdict::Accept));
         assert_eq!(began.elapsed().as_secs(), seconds_until_refusal);
@@ -445,7 +445,7 @@ async fn relay_23_only_a_changed_program_gets_a_new_timeout_for_the_waiting_even
 async fn relay_23_a_reply_may_have_a_null_msg_and_a_fractional_ttl() {
     use esker_nostr::EventFields as _;
 
-    use super::plugin::{Plugin, Source};
+    use super::plugin::{EventSource, Plugin};
 
     let event = Keys::from_seed(1).sign(1, NOW, &[] as &[Vec<&str>], "");
     for fields in [r#""msg":null"#, r#""ttl":60.0"#] {
@@ -453,7 +453,7 @@ async fn relay_23_a_reply_may_have_a_null_msg_and_a_fractional_ttl() {
         let command = format!("read -r _; echo '{reply}'");
         let plugin = Plugin::start(&command, esker_testing::polling::MAX_WAIT);
 
-        let verdict = plugin.ask(&event, &Source::Stored).await;
+        let verdict = plugin.ask(&event, &EventSource::Stored).await;
         assert!(matches!(verdict, Verdict::Accept), "{fields}");
     }
 }

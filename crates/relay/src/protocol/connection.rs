@@ -1,12 +1,8 @@
 //! The task of one connection: it reads, writes and answers queries side by side until one of them ends it.
 //!
-//! The `Session` handles the client's messages, and puts its answers into the outgoing buffer, `Outbound`. *Closing*
-//! that buffer sends the waiting frames and then a close frame, while *aborting* it drops the waiting frames. The close
-//! codes are WebSocket's: 1000 normal, 1001 going away, 1008 policy violation, 1009 message too big, and 1013 try again
-//! later.
-//!
-//! A shutdown has two phases. In `Phase::Draining`, a connection answers the events that it has read, and then closes.
-//! In `Phase::Ended`, the remaining connections end at once.
+//! The [`Session`] handles the client's messages, and puts its answers into the outgoing buffer. Closing that buffer
+//! sends the waiting frames and then a close frame, while aborting it drops the waiting frames. The close codes are
+//! WebSocket's: 1000 normal, 1001 going away, 1008 policy violation, 1009 message too big, and 1013 try again later.
 
 use std::{io, net::IpAddr, pin::pin, sync::Arc, time::Duration};
 
@@ -37,9 +33,9 @@ const CUT_OFF: &str = "the relay cannot reach its store";
 
 /// Serves a connection until it has ended.
 ///
-/// Reading, writing and answering queries share one task. So the end of one ends the others, and an idle
-/// connection costs one small allocation. `account` tracks the memory that this connection uses.
-pub(crate) async fn run(
+/// Reading, writing and answering queries share one task. So the end of one ends the others, and an idle connection
+/// costs one small allocation.
+pub(crate) async fn serve(
     relay: Arc<Relay>,
     client: Arc<Client>,
     account: &Arc<Account>,
@@ -54,7 +50,7 @@ pub(crate) async fn run(
         .counting(Arc::clone(relay.dispatcher.counters()))
         .charged_to(account);
 
-    // The challenge lets the client authenticate (NIP-42). The settings may defer it until a request needs a key.
+    // The settings may defer the challenge until a request needs a key.
     if !relay.node.settings().defers_challenge() {
         client.send_challenge(&outbound);
     }
@@ -62,9 +58,8 @@ pub(crate) async fn run(
     let address = client.address();
     let session = Session::new(Arc::clone(&relay), client, Arc::new(outbound));
 
-    // `is_open` is true if a close frame was sent, so that the peer may still answer it. `repoll` lets the parts of
-    // `exchange` wake each other without a context switch. The memory account is revoked if this connection is among
-    // the largest when the memory budget is exceeded.
+    // The connection is open if a close frame was sent, so that the peer may still answer it. `repoll` lets the parts
+    // of `exchange` wake each other without a context switch.
     let is_open = tokio::select! {
         is_open = async { repoll(pin!(exchange(&relay, &session, &mut source, &mut sink))).await } => is_open,
         () = relay.reached(Phase::Ended) => false,
@@ -141,7 +136,6 @@ async fn read(relay: &Relay, session: &Session, source: &mut impl Source) -> Rea
         let next = tokio::select! {
             biased;
             () = &mut draining => {
-                // End the subscriptions, and wait until each `EVENT` that was read has its `OK`.
                 session.end();
                 session.all_answered().await;
                 outbound.close(1001, "the relay is shutting down");
@@ -215,7 +209,6 @@ async fn write(relay: &Relay, session: &Session, sink: &mut impl Sink) -> bool {
         }
         count_sent(&relay.node.counters, &batch);
 
-        // If the frames may be private, the sink keeps their compressed sizes from revealing their content.
         let sending = sink.send(&mut batch, session.may_read_private());
         let mut sending = pin!(sending);
         let sent = tokio::select! {

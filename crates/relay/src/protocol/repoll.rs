@@ -1,4 +1,4 @@
-//! Lets the parts of one task hand work to each other without a change of thread.
+//! Lets the parts of one task hand work to each other without a context switch.
 //!
 //! Tokio treats a task that wakes itself as one that yields, and wakes another thread to share the work. A
 //! connection would cause that twice for each query: from reading to the query, and from there to writing.

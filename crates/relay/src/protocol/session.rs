@@ -3,20 +3,12 @@
 //! An `EVENT` goes to [`super::ingest`]. A `REQ` takes three steps:
 //!
 //! 1. [`admission`] checks its filters, and narrows them to what the client may read.
-//! 2. [`Session::subscribe`] registers them with the dispatcher, which delivers live events. This comes
-//!    before the first read, so that no event falls between the stored ones and the live ones.
+//! 2. `subscriptions.rs` registers them with the dispatcher, which delivers live events. This comes before the first
+//!    read, so that no event falls between the stored ones and the live ones.
 //! 3. [`queries`] reads the stored events page by page, and [`eose`] ends them with `EOSE`.
 //!
-//! The *dispatcher* runs on its own thread, and matches new (*live*) events against all subscriptions. A subscription
-//! is *in force* once the dispatcher serves it. `CHANGES` is a request for events in the order in which they were
-//! stored. A *reconciliation* (NIP-77, the `NEG-*` messages) finds the events that only one side has. A subscription
-//! *for a signer* only waits for messages of a remote signer or a wallet. A *group* is a set of keys with its own
-//! limits, and a *room* is a NIP-29 group.
-//!
-//! A client's *keys* are those that it has proven to hold with `AUTH`. A subscription that was opened without a key may
-//! have a *private part*: the events that only a later `AUTH` lets it see. A *read policy* is a hook that checks
-//! requests, and admission may have to wait for it. A `Charge` counts memory against the connection's budget until it
-//! is dropped.
+//! [`changes`] reads events in the order in which they were stored, and [`reconciliation`] answers the `NEG-*`
+//! messages.
 
 mod admission;
 mod changes;
@@ -24,6 +16,7 @@ mod eose;
 mod filters;
 mod queries;
 mod reconciliation;
+mod subscriptions;
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -31,17 +24,16 @@ use std::{
     time::Duration,
 };
 
-use esker_events_api::{EventStore, Filters, Selection};
+use esker_events_api::{EventStore, Selection};
 use esker_live::{Charge, Frame, Outbound, Registration, Subscription};
 use esker_nostr::{
     ClientMessage, DistinctAuthors, Event, EventFields, EventId, Filter, MessageError, PublicKey,
     RelayMessage, SortedList, event, message::Subject,
 };
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{Notify, Semaphore};
 
 use self::{
-    admission::Admitted,
     eose::{AuthWait, PrivatePart},
     queries::{Count, CountPart, PendingRead},
 };
@@ -74,15 +66,13 @@ pub(crate) struct Session {
     registering: Arc<Semaphore>,
     /// The connection's share of the store's readers.
     query_share: Share,
-    /// Notified when a read is queued.
-    work: Notify,
+    read_queued: Notify,
     /// Notified when a subscription has ended; it may be the one that is being answered.
     subscription_ended: Notify,
 }
 
 #[derive(Default)]
 struct SessionState {
-    /// The open subscriptions, by the ids that the client chose.
     open: HashMap<Box<str>, OpenSubscription>,
     reconciliations: HashMap<Box<str>, reconciliation::OpenReconciliation>,
     /// The number of reconciliations so far.
@@ -100,20 +90,16 @@ struct SessionState {
     plugin_reply_memory: Option<Charge>,
     /// The wait for an `AUTH`, during which the `EOSE` of a request for private events is withheld.
     auth_wait: AuthWait,
-    /// True once `Session::end` has run.
-    ended: bool,
+    has_ended: bool,
 }
 
 /// An open subscription.
 struct OpenSubscription {
     subscription: Arc<Subscription>,
-    /// The memory that its filters take.
     memory: Charge,
-    /// Its entry in the dispatcher.
     registration: Registration,
-    /// True for a CHANGES, false for a REQ.
     is_to_changes: bool,
-    /// True for a subscription for a signer, which needs no right to read (RELAY-175).
+    /// True if it only waits for the messages of a remote signer or a wallet, which needs no right to read (RELAY-175).
     is_for_signer: bool,
     /// Set if it was opened without a key, and an `AUTH` adds its private events (RELAY-216).
     private_part: Option<PrivatePart>,
@@ -135,12 +121,11 @@ impl Session {
             state: Mutex::default(),
             registering: Arc::new(Semaphore::new(REGISTERING_MAX as usize)),
             query_share: Share::default(),
-            work: Notify::new(),
+            read_queued: Notify::new(),
             subscription_ended: Notify::new(),
         }
     }
 
-    /// The connection's outgoing buffer.
     pub(crate) fn outbound(&self) -> &Arc<Outbound> {
         &self.outbound
     }
@@ -169,15 +154,15 @@ impl Session {
         }
 
         match message {
-            ClientMessage::Event(raw) => self.event(raw).await,
+            ClientMessage::Event(raw) => self.handle_event(raw).await,
             ClientMessage::Req { id, filters } => {
-                if let Err(reason) = self.req(&id, filters).await {
+                if let Err(reason) = self.handle_req(&id, filters).await {
                     self.close(&id);
                     self.refuse(&id, &reason);
                 }
             }
             ClientMessage::Count { id, filters } => {
-                if let Err(reason) = self.count(&id, filters).await {
+                if let Err(reason) = self.handle_count(&id, filters).await {
                     self.refuse(&id, &reason);
                 }
             }
@@ -186,7 +171,7 @@ impl Session {
             ClientMessage::Auth(raw) => {
                 // A client that hears `auth-required:` after this `OK` would wait for a sign-in that is over (RELAY-21).
                 self.all_answered().await;
-                self.auth(raw);
+                self.handle_auth(raw);
                 if self.client.has_key() {
                     self.add_private_parts().await;
                 }
@@ -208,7 +193,7 @@ impl Session {
     /// Ends all subscriptions and reconciliations. Later ones are ignored.
     pub(crate) fn end(&self) {
         let mut state = self.lock();
-        state.ended = true;
+        state.has_ended = true;
         state.reconciliations.clear();
         let open = std::mem::take(&mut state.open);
         // The reads are dropped after the lock is released.
@@ -216,7 +201,7 @@ impl Session {
         drop(state);
 
         for open in open.into_values() {
-            self.ended(&open);
+            self.cancel_removed(&open);
         }
     }
 
@@ -233,20 +218,18 @@ impl Session {
         if self.outbound.len() > limits.outbound_frames / 4
             || self.outbound.bytes() > limits.outbound_bytes / 4
         {
-            // `room` waits until the buffer is at most a quarter full. The permit that it returns is not needed.
             let _ = self.outbound.room().await;
         }
     }
 
-    /// Passes an `EVENT` on to ingest, which verifies, stores and answers it.
-    async fn event(&self, raw: &[u8]) {
+    async fn handle_event(&self, raw: &[u8]) {
         self.relay.node.counters.events.increment();
         let incoming = self.publisher.receive(raw).await;
         self.relay.ingest.enqueue(incoming).await;
     }
 
-    /// Handles a `REQ`. The error is the reason for its `CLOSED`.
-    async fn req(&self, id: &str, mut filters: Vec<Filter>) -> Result<(), PrefixedReason> {
+    /// The error is the reason for its `CLOSED`.
+    async fn handle_req(&self, id: &str, mut filters: Vec<Filter>) -> Result<(), PrefixedReason> {
         let limits = &self.relay.limits;
         let admitted = self.admit_req(&mut filters).await?;
 
@@ -258,8 +241,9 @@ impl Session {
         // A filter may ask for an invite to the relay. That is not a stored event: it is created on request, and sent
         // before the query's results.
         let membership = &node.extensions.membership;
-        let asks_for_invite = membership.is_asked(&settings, &filters);
-        if asks_for_invite && let Some(invite) = membership.answer(node, &self.keys(), &filters).await? {
+        let asks_for_invite = membership.asks_for_invite(&settings, &filters);
+        if asks_for_invite && let Some(invite) = membership.invite_event(node, &self.keys(), &filters).await?
+        {
             self.outbound.push(Frame::Event {
                 head: Frame::head(id),
                 body: invite.json().clone(),
@@ -294,76 +278,6 @@ impl Session {
         filters::clamp(filters, limits.limit_default, max);
     }
 
-    /// Opens a subscription, and queues the read of its stored events.
-    ///
-    /// `admitted` is the proof of admission, and `bytes` the memory of the filters. `read` builds the read to queue.
-    /// If the subscription replaces another, `read` also gets a receiver that resolves once the new one is in force.
-    async fn subscribe(
-        &self,
-        subscription: Subscription,
-        admitted: Admitted,
-        group: Option<&Group>,
-        filters: &Filters,
-        bytes: usize,
-        read: impl FnOnce(Arc<Subscription>, Option<oneshot::Receiver<()>>) -> PendingRead,
-    ) -> Result<(), PrefixedReason> {
-        let limits = &self.relay.limits;
-        let max = group
-            .and_then(|group| group.subscriptions)
-            .unwrap_or(limits.subscriptions);
-
-        let Some(permit) = self.registration_permit(bytes).await else {
-            return Ok(());
-        };
-
-        // The client may have lost its rights while the request waited.
-        self.confirm(admitted)?;
-
-        {
-            let id = subscription.id().to_owned();
-            let mut state = self.lock();
-            if state.ended {
-                return Ok(());
-            }
-
-            // A subscription with the same id is replaced, so it does not count against the limits.
-            let replaced = state.open.get(&*id).map(|open| open.memory.bytes());
-            let are_open = state.open.len();
-            if replaced.is_none() && are_open >= max {
-                return Err(PrefixedReason::rate_limited(format!(
-                    "too many subscriptions: {are_open} are open, the limit is {max}"
-                )));
-            }
-            let held =
-                state.open.values().map(|open| open.memory.bytes()).sum::<usize>() - replaced.unwrap_or(0);
-            if held + bytes > limits.subscription_bytes {
-                let detail = "the filters of all open subscriptions take too much memory";
-                return Err(PrefixedReason::rate_limited(detail));
-            }
-
-            let replaced = state.open.remove(&*id);
-            if let Some(replaced) = &replaced {
-                state.drop_query(&replaced.subscription);
-                self.relay.node.counters.subscriptions_open.decrement();
-            }
-
-            let (mut open, ready) = self.register(subscription, filters, bytes, replaced, Some(permit));
-            let read = read(Arc::clone(&open.subscription), ready);
-            open.is_to_changes = matches!(read, PendingRead::Changes(_));
-            open.is_for_signer = admitted.is_for_signer;
-            if !open.is_to_changes {
-                open.private_part = self.private_part(admitted, filters);
-            }
-            state.open.insert(id.into(), open);
-            state.reads.push_back(read);
-        }
-
-        self.relay.node.counters.queries.increment();
-        self.relay.node.counters.subscriptions_open.increment();
-        self.work.notify_one();
-        Ok(())
-    }
-
     /// The client's keys that are not banned.
     fn keys(&self) -> SortedList<PublicKey> {
         let keys = self.client.keys();
@@ -379,7 +293,6 @@ impl Session {
         self.relay.node.view(|| self.keys())
     }
 
-    /// Returns the check of which events this client may see. Its `guard_sink` applies that check to live events.
     fn visibility(&self) -> Visibility {
         self.relay.node.visibility(self.keys())
     }
@@ -390,71 +303,7 @@ impl Session {
         settings.group_of(access.keys())
     }
 
-    /// Waits until the dispatcher has taken most of this connection's earlier registrations, so that other
-    /// connections find its queue short.
-    async fn registration_permit(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let weight = bytes.clamp(REGISTERING_MIN, REGISTERING_MAX);
-        // This cannot fail, because the semaphore is never closed.
-        Arc::clone(&self.registering)
-            .acquire_many_owned(weight)
-            .await
-            .ok()
-    }
-
-    /// Registers a subscription before its query begins (LIVE-10). `permit` is released once it is in force.
-    ///
-    /// A replaced subscription still gets the events that were committed before the new registration. Then it
-    /// ends, and the returned receiver lets the new query begin. So there is no gap between the two, and no
-    /// event of the first follows one of the second (RELAY-03).
-    fn register(
-        &self,
-        subscription: Subscription,
-        filters: &Filters,
-        bytes: usize,
-        replaced: Option<OpenSubscription>,
-        permit: Option<OwnedSemaphorePermit>,
-    ) -> (OpenSubscription, Option<oneshot::Receiver<()>>) {
-        let dispatcher = &self.relay.dispatcher;
-        let filters = Arc::clone(filters);
-        let (in_force, ready) = oneshot::channel();
-        let subscription = subscription.when_in_force(move || {
-            drop(permit);
-            // Nobody listens if the query does not wait, or if the connection has ended.
-            let _ = in_force.send(());
-        });
-
-        let (subscription, registration, ready) = match replaced {
-            None => {
-                let subscription = Arc::new(subscription);
-                let registration = dispatcher.register(
-                    filters,
-                    self.visibility().guard_sink(Arc::clone(&subscription) as _),
-                );
-                (subscription, registration, None)
-            }
-            Some(replaced) => {
-                let subscription = Arc::new(subscription.replacing(replaced.subscription));
-                self.subscription_ended.notify_one();
-                let sink = self.visibility().guard_sink(Arc::clone(&subscription) as _);
-                let registration = dispatcher.replace(replaced.registration, filters, sink);
-                (subscription, registration, Some(ready))
-            }
-        };
-
-        let open = OpenSubscription {
-            subscription,
-            memory: self.charge(bytes),
-            registration,
-            is_to_changes: false,
-            is_for_signer: false,
-            private_part: None,
-        };
-        (open, ready)
-    }
-
-    /// Admits a `COUNT` (NIP-45), and queues its read.
-    async fn count(&self, id: &str, mut filters: Vec<Filter>) -> Result<(), PrefixedReason> {
+    async fn handle_count(&self, id: &str, mut filters: Vec<Filter>) -> Result<(), PrefixedReason> {
         let admitted = self.admit(&mut filters).await?;
 
         {
@@ -483,35 +332,18 @@ impl Session {
         }
 
         self.relay.node.counters.counts.increment();
-        self.work.notify_one();
+        self.read_queued.notify_one();
         Ok(())
     }
 
-    /// Charges the memory of filters to the connection.
     fn charge(&self, bytes: usize) -> Charge {
         let mut memory = Charge::new(self.outbound.account());
         memory.set(bytes);
         memory
     }
 
-    /// Ends the subscription with this id, if there is one, without telling the client.
-    fn close(&self, id: &str) {
-        let closed = {
-            let mut state = self.lock();
-            let closed = state.open.remove(id);
-            if let Some(closed) = &closed {
-                closed.subscription.cancel();
-                state.drop_query(&closed.subscription);
-            }
-            closed
-        };
-        if let Some(closed) = closed {
-            self.ended(&closed);
-        }
-    }
-
     /// Adds a key to those that the client has proven to hold (RELAY-08).
-    fn auth(&self, raw: &[u8]) {
+    fn handle_auth(&self, raw: &[u8]) {
         let event = match Event::parse(raw) {
             Ok(event) => event,
             Err(error) => {
@@ -569,7 +401,6 @@ impl Session {
         }
     }
 
-    /// Refuses a REQ or COUNT.
     fn refuse(&self, id: &str, reason: &PrefixedReason) {
         self.note_refusal(reason);
         self.send(&RelayMessage::Closed(id, reason.message()));
@@ -599,13 +430,6 @@ impl Session {
         self.outbound.push(reply::frame(message));
     }
 
-    /// Cancels a subscription that was removed from the state, and tells `answer_queries` that it has ended.
-    fn ended(&self, open: &OpenSubscription) {
-        open.subscription.cancel();
-        self.subscription_ended.notify_one();
-        self.relay.node.counters.subscriptions_open.decrement();
-    }
-
     fn lock(&self) -> MutexGuard<'_, SessionState> {
         self.state.lock()
     }
@@ -619,7 +443,6 @@ impl Drop for Session {
 }
 
 impl SessionState {
-    /// Drops the rest of a subscription's query.
     fn drop_query(&mut self, ended: &Arc<Subscription>) {
         self.reads.retain(|read| {
             let subscription = match read {

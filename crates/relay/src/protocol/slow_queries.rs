@@ -1,7 +1,7 @@
 //! The queries that took long, for the log and the console.
 //!
-//! Once a minute, the relay logs a *summary*, for which it takes the slowest query since the last one. The console, the
-//! operators' web interface, shows the latest of those.
+//! Once a minute, the relay logs a summary, for which it takes the slowest query since the last one. The console shows
+//! the latest of those.
 
 use std::{collections::VecDeque, time::Duration};
 

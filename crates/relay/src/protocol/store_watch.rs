@@ -15,8 +15,7 @@ pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
 const MAX_UNANSWERED: u32 = 12;
 
 /// Watches the store, without end.
-pub(crate) async fn run(relay: &Relay, interval: Duration) -> Infallible {
-    // A check asks the store for the end of its change log. Only the success matters.
+pub(crate) async fn watch(relay: &Relay, interval: Duration) -> Infallible {
     let check = || async { relay.node.store.log().end().await.is_ok() };
     loop {
         unreachable(interval, check).await;
@@ -119,7 +118,7 @@ mod tests {
         };
         tokio::select! {
             () = connections => {}
-            never = run(&relay, INTERVAL) => match never {},
+            never = watch(&relay, INTERVAL) => match never {},
         }
     }
 }

@@ -1,14 +1,7 @@
 //! Puts a relay together: its options, and the policies, services and routes of the program that embeds it.
 //!
-//! A `Server` listens on one socket, and serves one or more relays as virtual hosts. Each relay consists of:
-//!
-//! - a `Node`, which has this process's stores and settings. Several processes can serve one relay from a shared store.
-//! - a `Relay`, the state that the connections of Nostr clients share.
-//! - a `Site`, which adds the HTTP routes and the background tasks (*services*) to those two.
-//!
-//! The *console* is the operators' web interface. A *panel* is what a feature shows in the console, the health report
-//! and the metrics. A *room* is a NIP-29 group. A *write turn* is a transaction in which a handler reads, decides and
-//! writes while other writers wait.
+//! A [`Server`] listens on one socket, and serves one or more relays as virtual hosts. Each relay is a [`Site`], which
+//! adds the HTTP routes and the services to a [`Node`] and its [`Relay`].
 
 use std::{
     net::{self, SocketAddr},
@@ -41,7 +34,7 @@ use crate::{
     policy::{Policies, Policy, ReadPolicy},
     protocol::{Relay, store_watch},
     services::{self, Service, Services, activity::Activity, leader::Leadership},
-    settings::{Fixed, Rules, Settings, Setup},
+    settings::{FixedSettings, Rules, Settings, Setup},
     state,
     url::{OwnUrls, Url},
 };
@@ -64,7 +57,6 @@ pub struct Builder {
     hooks: Vec<Hook>,
     /// Opens the outgoing connections of mirrors and web hooks.
     connector: Connector,
-    /// Further checks for the health report.
     probes: Vec<Probe>,
     routes: Router<Arc<Node>>,
     /// The console pages of an optional feature, such as media.
@@ -280,10 +272,10 @@ impl Builder {
             _ => {}
         }
 
-        let (write_policies, read_policies) = (self.write_policies, self.read_policies);
+        let write_policies = self.write_policies;
+        let read_policies = self.read_policies;
 
-        // The options that cannot change while the relay runs.
-        let fixed = Fixed {
+        let fixed = FixedSettings {
             is_serving: true,
             limits: config.limits,
             urls,
@@ -294,8 +286,6 @@ impl Builder {
             has_read_policies,
         };
 
-        // The node, with its stores and its settings. The coordination store has the job queues, streams and locks. One
-        // of those locks decides which node is the leader.
         let in_memory = || {
             Store::new(MemoryEngine::open(Options {
                 clock: config.clock.clone(),
@@ -325,9 +315,8 @@ impl Builder {
         let (history_service, history_panel) = mirrors::history_service(&node, &policies, &self.connector);
         let relay = Relay::start(&handlers, policies, read_policies, Arc::clone(memory))?;
 
-        // The background work.
         let activity = Arc::new(Activity::default());
-        let own = [
+        let own_services = [
             services::settings(),
             services::groups::service(),
             services::network::service(),
@@ -347,14 +336,14 @@ impl Builder {
             .into_iter()
             .chain(hook_services)
             .chain(self.services)
-            .chain(own)
+            .chain(own_services)
             .chain(room_services)
             .chain(state::services())
             .map(Arc::new)
             .collect();
         let services = Services { list, leadership };
 
-        let surface = SiteFeatures {
+        let features = SiteFeatures {
             routes: community::routes().merge(self.pages),
             interceptor: self.interceptor,
             panels: vec![Box::new(mirror_panel), Box::new(hook_panel), history_panel],
@@ -367,7 +356,7 @@ impl Builder {
             services,
             activity,
             config.proxies,
-            surface,
+            features,
             deflate,
         ))
     }

@@ -9,9 +9,7 @@ use parking_lot::Mutex;
 use super::{Service, ServiceError};
 use crate::node::Node;
 
-/// The seconds in an hour.
 const HOUR: i64 = 3600;
-/// The number of hours that the charts show.
 const HOURS: i64 = 24;
 
 /// The counts by hour, in hours since 1970.

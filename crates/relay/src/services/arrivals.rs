@@ -1,12 +1,7 @@
 //! Keeps a node's arrivals up to date, and finds out which of their authors are new (RELAY-62).
 //!
-//! A *node* is one of the processes that serve the relay. An *arrival* is a stored event with the time at which this
-//! node learned of it. The operators' web console lists the latest ones. An author is *new* if the store had no event
-//! of theirs before their arrival.
-//!
-//! The *change log* lists the store's accepted events and removals in commit order, and an *offset* is a position in
-//! it. A node remembers its latest `REMEMBERED` arrivals in `node.arrivals`, in memory. After a start, `recall` reads
-//! them from that log. From then on, an *observer*, which the store calls after each commit, adds them.
+//! After a start, [`recall`] reads the latest arrivals from the change log. From then on, an observer of the store adds
+//! them. An author is *new* if the store had no event of theirs before their arrival.
 
 use std::{
     sync::{Arc, OnceLock, Weak},
@@ -32,8 +27,8 @@ use crate::{
 const LOOK_UPS: usize = 200;
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Returns the service. Call this after the rooms (NIP-29 groups) have registered their observer of the store,
-/// because the rooms decide whether an arrival is public.
+/// Returns the service. Call this after the rooms have registered their observer of the store, because the rooms decide
+/// whether an arrival is public.
 pub(crate) fn service(node: &Arc<Node>) -> Service {
     // The observer ignores changes until `prepared` sets this cell, because the node cannot tell which events count
     // before it has loaded its key and its rooms. `recall` reads the events that arrive earlier.
@@ -49,7 +44,7 @@ pub(crate) fn service(node: &Arc<Node>) -> Service {
     Service::on_every_node("arrivals", move |node| {
         // This moves `observing` into the closure, so that the observer stays registered as long as the service exists.
         let _ = &observing;
-        run(node)
+        look_up_authors(node)
     })
     .prepared(move |node| {
         loaded_node.get_or_init(|| Arc::downgrade(&node));
@@ -61,8 +56,7 @@ pub(crate) fn service(node: &Arc<Node>) -> Service {
 /// relay's own events do not count. `time_of` turns an event's `created_at` into its time of arrival.
 fn note(node: &Arc<Node>, changes: &[Change], mut time_of: impl FnMut(i64) -> i64) {
     let settings = node.settings();
-    // The view of a client that has not authenticated. An event is public only if such a client can see it.
-    // `for_new_events` leaves bans out of that test.
+    // An event is public only if a client that has not authenticated can see it, bans aside.
     let stranger = node.visibility(SortedList::default()).for_new_events();
 
     for change in changes {
@@ -90,11 +84,10 @@ fn note(node: &Arc<Node>, changes: &[Change], mut time_of: impl FnMut(i64) -> i6
 }
 
 /// Loads the earlier arrivals, and then keeps looking up whether the authors of arrivals are new to the store.
-async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
+async fn look_up_authors(node: Arc<Node>) -> Result<(), ServiceError> {
     recall(&node).await?;
     loop {
         sleep(PAUSE).await;
-        // `first` is the oldest remembered arrival of an author who has not been looked up yet.
         for first in node.arrivals.take_unknown(LOOK_UPS) {
             // `None` records that the author was looked up, and is not new.
             let seen = is_first(&*node.store, &first).await?.then_some(first.at);
@@ -149,7 +142,6 @@ async fn recall(node: &Arc<Node>) -> Result<(), Error> {
 async fn recall_by_date(node: &Arc<Node>, now: i64) -> Result<(), Error> {
     let filter = Filter::default().since(now - 7 * DAY).limit(REMEMBERED as u64);
     let mut pager = Pager::unbudgeted(Query::new([filter]));
-    // The default `Reaches` covers all events, including those of rooms.
     let read = |query| audience::page(&*node.store, query, Reaches::default());
     while let Some(page) = pager.read(read).await? {
         let mut changes = Vec::new();

@@ -1,7 +1,4 @@
 //! Keeps the members of groups up to date with the contact lists in the store (RELAY-27).
-//!
-//! A *group* is a configured set of authors. It can include everybody whom the keys in its `follows_of` follow,
-//! directly or over several hops. Its members then change whenever one of those contact lists (kind 3) does.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,11 +18,11 @@ const REST_FACTOR: u32 = 10;
 const SHORTEST_PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) fn service() -> Service {
-    Service::on_every_node("groups", run)
+    Service::on_every_node("groups", follow_if_needed)
 }
 
 /// Follows the contact lists whenever the configuration has a group that depends on them.
-async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
+async fn follow_if_needed(node: Arc<Node>) -> Result<(), ServiceError> {
     loop {
         // A relay without such groups observes nothing.
         let settings = node.wait_for(|settings| {
@@ -67,8 +64,8 @@ async fn follow(node: &Arc<Node>) -> Result<(), ServiceError> {
 
     loop {
         let began = Instant::now();
-        // `resolve_groups` reads the lists and updates the members. If they have changed, the observer may have ignored
-        // the list of a new member meanwhile, so the loop reads the lists once more without waiting.
+        // If the members have changed, the observer may have ignored the list of a new member meanwhile, so the loop
+        // reads the lists once more without waiting.
         let has_changed = node.resolve_groups().await?;
         sleep(SHORTEST_PAUSE.max(REST_FACTOR * began.elapsed())).await;
         if !has_changed {

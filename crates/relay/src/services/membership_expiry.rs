@@ -1,17 +1,12 @@
 //! Ends the memberships whose time is over, and signs the relay's lists after a change of its configuration
 //! (RELAY-54, 97).
-//!
-//! The *lists* are events in which the relay publishes its members and describes its rooms. A *write turn* is a
-//! transaction that commits a change of the settings together with the lists that it affects. A *lapse* is the
-//! end of a membership whose time is over. A *node* is one of the relay processes that share a store.
 
 use std::sync::Arc;
 
 use super::{Service, ServiceError, retention::set_back};
 use crate::{node::Node, settings::Settings};
 
-/// The most memberships that end in one write turn.
-const AT_ONCE: usize = 1000;
+const LAPSES_PER_TURN: usize = 1000;
 
 /// The seconds after which a node checks again. Another node may have had a wrong clock, or no space for the
 /// lists.
@@ -20,7 +15,8 @@ const PAUSE: i64 = 600;
 /// Returns the service. It runs on every node, so that no membership outlasts its time while the nodes choose
 /// a leader. `prepared` also ends the due memberships once before the node serves clients.
 pub(crate) fn service() -> Service {
-    Service::on_every_node("members", run).prepared(async |node| end_due_memberships(&node).await)
+    Service::on_every_node("members", watch_memberships)
+        .prepared(async |node| end_due_memberships(&node).await)
 }
 
 /// Ends the memberships that are due. A relay that signs lists takes at least one turn, which also updates
@@ -31,9 +27,8 @@ async fn end_due_memberships(node: &Node) -> Result<(), ServiceError> {
     let mut is_needed = node.signs_lists();
     let early = node.settings().early_lapses(now);
     while std::mem::take(&mut is_needed) || node.settings().lapses_at(now).next().is_some() {
-        // `lapses_at` yields, for each key, the records (changes of the settings) that end its membership, or that
-        // restore one that has lapsed too early.
-        let records = |settings: &Settings| Ok(settings.lapses_at(now).take(AT_ONCE).flatten().collect());
+        let records =
+            |settings: &Settings| Ok(settings.lapses_at(now).take(LAPSES_PER_TURN).flatten().collect());
         node.change_in_turn(records).await?;
     }
     Ok(node.extensions.membership.reinstate(node, early).await?)
@@ -41,8 +36,8 @@ async fn end_due_memberships(node: &Node) -> Result<(), ServiceError> {
 
 /// Checks again when the configuration is reloaded, the next end of a membership changes or comes due, `PAUSE`
 /// has passed, or the clock is set back.
-async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
-    let next_end = |settings: &Settings| settings.stored.terms.next_end();
+async fn watch_memberships(node: Arc<Node>) -> Result<(), ServiceError> {
+    let next_end = |settings: &Settings| settings.stored.membership_ends.next_end();
     loop {
         // A reload of the configuration replaces this `Arc`, so comparing pointers detects it.
         let rules = Arc::clone(&node.settings().rules);

@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const REST_FACTOR: u32 = 4;
 
 pub(crate) fn service() -> Service {
-    Service::on_every_node("network", run)
+    Service::on_every_node("network", follow_if_trusted)
         .prepared(async |node| Ok(node.resolve_networks().await.map(drop)?))
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn observe_lists(node: &Arc<Node>, changed: &Arc<Notify>) -> Observin
     })
 }
 
-async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
+async fn follow_if_trusted(node: Arc<Node>) -> Result<(), ServiceError> {
     loop {
         // This drops the networks if a reload has turned them off.
         node.resolve_networks().await?;

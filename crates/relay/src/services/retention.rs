@@ -7,13 +7,6 @@
 //! - `pruner.rs` applies the rules, `size.rs` the size limit, and `expiry.rs` the events' own expiry.
 //! - `removals.rs` moves events into the quarantine, and `restoration.rs` brings them back.
 //! - `timeline.rs` tells how long the relay has run.
-//!
-//! The *quarantine* holds removed events outside the store for `moderation.undo_days`. A rule can name a *group* of
-//! authors, whose members may come from contact lists. A changed contact list can therefore change which events
-//! are kept.
-//!
-//! A *node* is one process of the relay. Its `Settings` are an immutable snapshot, which is replaced whenever the
-//! configuration (`rules`), the state in the store (`stored`) or the members of a group change.
 
 mod expiry;
 mod pruner;
@@ -37,23 +30,21 @@ pub(crate) use self::{
 use super::{Service, ServiceError};
 use crate::{
     node::Node,
-    settings::{Fixed, Group, Retention, Rules, Settings},
+    settings::{FixedSettings, Group, Retention, Rules, Settings},
 };
 
-/// The seconds between two runs of the pruner.
-const PAUSE: i64 = 3600;
+const PASS_INTERVAL_SECS: i64 = 3600;
 
 /// The pause after a search of the quarantine is this many times as long as the search. Contact lists change all the
 /// time, so the searches could otherwise run without a break.
 const REST_FACTOR: u32 = 10;
 
-/// Returns the background service that prunes. It runs only on the leader, the one node that does the maintenance.
 pub(crate) fn service() -> Service {
-    Service::on_leader("retention", run)
+    Service::on_leader("retention", keep_pruning)
 }
 
 /// Prunes at intervals, and starts anew whenever the configuration is replaced.
-async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
+async fn keep_pruning(node: Arc<Node>) -> Result<(), ServiceError> {
     loop {
         let rules = Arc::clone(&node.settings().rules);
         for (found, remedy) in crate::settings::retention_warnings(&rules.retention) {
@@ -75,12 +66,11 @@ async fn prune_at_intervals(node: &Node) -> Result<(), ServiceError> {
     node.resolve_groups().await?;
     // The settings with which the quarantine was last searched for events to bring back.
     let mut searched_with = node.snapshot();
-    // The time at which the latest run began.
+    // The time at which the latest pass began.
     let mut now = node.clock.now();
     restoration::bring_back(node).await?;
 
     loop {
-        // `false` makes this a real run, and not a dry run.
         let pruned = prune(node, false).await?;
         let Retention { rules, max_bytes } = &searched_with.rules.retention;
         if !rules.is_empty() || max_bytes.is_some() {
@@ -90,24 +80,23 @@ async fn prune_at_intervals(node: &Node) -> Result<(), ServiceError> {
             );
         }
 
-        // Wait for the next run. Meanwhile, search the quarantine again whenever a group's members change or the clock
+        // Wait for the next pass. Meanwhile, search the quarantine again whenever a group's members change or the clock
         // is set back.
         loop {
-            // True if the groups' members differ from those of the last search. That matters only if there has been a
-            // sudden removal, whose events could come back.
+            // Changed members matter only if there has been a sudden removal, whose events could come back.
             let has_news = |settings: &Settings| {
                 !settings.has_groups_of(&searched_with) && !settings.stored.removals.is_empty()
             };
             let is_set_back = tokio::select! {
                 _ = node.wait_for(has_news) => false,
                 () = timeline::set_back(&node.clock, now) => true,
-                () = node.clock.sleep_until(now.saturating_add(PAUSE)) => break,
+                () = node.clock.sleep_until(now.saturating_add(PASS_INTERVAL_SECS)) => break,
             };
 
             let began = Instant::now();
             searched_with = node.snapshot();
             restoration::bring_back(node).await?;
-            // The next run would be too far away by the new clock, so it begins at once.
+            // The next pass would be too far away by the new clock, so it begins at once.
             if is_set_back {
                 break;
             }
@@ -131,13 +120,16 @@ impl Pruning {
             retention,
             ..Rules::default()
         };
-        Self(Settings::new(Fixed::default(), rules))
+        Self(Settings::new(FixedSettings::default(), rules))
     }
 
     /// Removes the events that are too old, and returns one count for each rule, followed by one for the size
     /// limit. With `only_count`, this is a dry run that removes nothing.
     pub async fn prune(&self, store: &dyn EventStore, now: i64, only_count: bool) -> Result<Vec<u64>, Error> {
-        let pruned = Pruner::new(store, &self.0, now, only_count).await?.run().await?;
+        let pruned = Pruner::new(store, &self.0, now, only_count)
+            .await?
+            .prune_all()
+            .await?;
         Ok(pruned.by_rule.into_iter().chain([pruned.by_size]).collect())
     }
 }

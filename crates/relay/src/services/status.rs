@@ -2,9 +2,6 @@
 //!
 //! The leader saves the statuses of its own services in the store, so that the console of every node can show
 //! them.
-//!
-//! A *service* is a background task of the relay. Some run only on the *leader*, which is one of the nodes that
-//! share the store. The *console* is the operators' web interface.
 
 use std::{sync::Arc, time::Duration};
 

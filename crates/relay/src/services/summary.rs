@@ -17,7 +17,7 @@ const MINUTE: Duration = Duration::from_mins(1);
 
 pub(crate) fn service(relay: &Arc<Relay>) -> Service {
     let relay = Arc::clone(relay);
-    Service::on_every_node("log summary", move |_| run(Arc::clone(&relay)))
+    Service::on_every_node("log summary", move |_| log_summaries(Arc::clone(&relay)))
 }
 
 /// Returns the counters that a summary compares, each with its name in the log.
@@ -62,7 +62,7 @@ fn changes(before: &[(String, u64)], now: &[(String, u64)]) -> String {
 }
 
 /// Logs a summary each minute. It never returns.
-async fn run(relay: Arc<Relay>) -> Result<(), ServiceError> {
+async fn log_summaries(relay: Arc<Relay>) -> Result<(), ServiceError> {
     let overflows = &relay.dispatcher.counters().overflows;
     let figures = || figures(&relay.node.counters, &relay.slow_queries, overflows.get());
     let mut before = figures();

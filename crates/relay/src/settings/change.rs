@@ -2,13 +2,6 @@
 //!
 //! A [`Change`] sets or clears one *entry*, such as a key or a kind, of one [`Subject`]. Its serialised form
 //! is part of the stored format.
-//!
-//! An *operator* is somebody who may make such changes, for example through the methods of the management API (NIP-86).
-//! A *role* is a named set of those methods. A *right* gives one role or method to a *holder*, which is a key or a
-//! role.
-//!
-//! The *quarantine* hides the events of bans and of doubtful automatic removals for a limited time before they are
-//! deleted, so that they can be restored. The *history* lists the changes, each with a number.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
@@ -24,15 +17,12 @@ use ipnet::IpNet;
 use rpds::HashTrieMapSync;
 use serde::{Deserialize, Serialize};
 
-/// The most characters of a reason or a description.
-const TEXT_MAX: usize = 2000;
+const TEXT_CHARS_MAX: usize = 2000;
 
-/// The most characters of a banned word or phrase.
-const WORD_MAX: usize = 100;
+const WORD_CHARS_MAX: usize = 100;
 
-/// The loopback addresses. If the relay is behind a proxy that it does not know, all clients seem to come
-/// from these.
-const LOCAL: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
+/// If the relay is behind a proxy that it does not know, all clients seem to come from these.
+const LOOPBACK: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 
 /// The entries of [`Subject::Relay`] whose values are free text.
 pub(super) const TEXTS: [&str; 3] = ["name", "description", "icon"];
@@ -60,7 +50,7 @@ pub enum Subject {
     Address,
     /// The relay itself: its `name`, `description` or `icon`, or its `writers` or `readers`.
     Relay,
-    /// A role of operators, by its id.
+    /// A role of operators, by its id: a named set of the management API's methods (NIP-86).
     Role,
     /// A right. Its entry is the holder, a space, and the role or method that is given, such as `moderator banpubkey`.
     Right,
@@ -151,7 +141,6 @@ impl Change {
         matches!(self.value, Some(Value::Denied(_)))
     }
 
-    /// True if the value is of the sort that the subject takes.
     fn has_fitting_value(&self) -> bool {
         match (self.subject, &self.value) {
             // Quarantined events can only be denied, which deletes them. Only the relay itself records removals.
@@ -186,7 +175,7 @@ impl Change {
             Subject::Word => word(entry)?,
             Subject::Address => {
                 let network = network(entry)?;
-                if self.denies() && LOCAL.iter().any(|address| network.contains(address)) {
+                if self.denies() && LOOPBACK.iter().any(|address| network.contains(address)) {
                     // Nobody could then undo the ban, and behind a proxy nobody could connect.
                     return Err(format!("`{network}` contains the address of this machine"));
                 }
@@ -242,9 +231,9 @@ impl Change {
             .value
             .as_ref()
             .map_or(0, |value| value.text().chars().count());
-        if length > TEXT_MAX {
+        if length > TEXT_CHARS_MAX {
             return Err(format!(
-                "the text is too long: {length} characters, the limit is {TEXT_MAX}"
+                "the text is too long: {length} characters, the limit is {TEXT_CHARS_MAX}"
             ));
         }
         Ok(self)
@@ -278,7 +267,6 @@ pub fn event(text: &str) -> Result<EventId, String> {
         .map_err(|_| nip19::explain_invalid(text, Entity::Event))
 }
 
-/// Parses the number of an event kind.
 pub(crate) fn kind(text: &str) -> Result<u16, String> {
     text.parse()
         .map_err(|_| format!("`{text}` is not a valid kind: expected a number from 0 to 65535"))
@@ -286,9 +274,9 @@ pub(crate) fn kind(text: &str) -> Result<u16, String> {
 
 /// Validates a word or phrase, and returns it in lower case.
 fn word(text: &str) -> Result<String, String> {
-    if !(1..=WORD_MAX).contains(&text.chars().count()) || text.contains(char::is_control) {
+    if !(1..=WORD_CHARS_MAX).contains(&text.chars().count()) || text.contains(char::is_control) {
         return Err(format!(
-            "a word or phrase must have 1 to {WORD_MAX} characters, on one line"
+            "a word or phrase must have 1 to {WORD_CHARS_MAX} characters, on one line"
         ));
     }
     Ok(text.to_lowercase())
@@ -361,7 +349,7 @@ impl From<Operator> for String {
 /// A value for each entry of each [`Subject`]. The array's index is `subject as usize`.
 pub(super) type BySubject<V> = [HashTrieMapSync<Arc<str>, V>; Subject::NAMES.len()];
 
-/// The first word of an entry. For a right, that is the key or role that holds it.
+/// The *holder* of an entry, which is its first word. For a right, that is the key or role that has it.
 pub(super) fn holder_of(entry: &str) -> &str {
     entry.split_once(' ').map_or(entry, |(holder, _)| holder)
 }

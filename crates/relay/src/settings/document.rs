@@ -1,8 +1,5 @@
 //! The information document (NIP-11, RELAY-09). It is derived from the same functions that make the relay's
 //! decisions, so the two always agree.
-//!
-//! `Settings` has three parts: `fixed` holds until the relay stops, `rules` is the configuration, and `stored` has the
-//! changes that operators have made at run time, which override the configuration.
 
 use esker_nostr::{
     kind,
@@ -48,7 +45,7 @@ impl Settings {
     /// Returns the NIPs that the relay supports. Some depend on its settings:
     ///
     /// - NIPs 17 and 59, private messages, need gift wraps to be accepted, and to be served only to those involved.
-    /// - NIP-62 needs the relay's URL, or a request to vanish (to delete all of a key's events) could not name it.
+    /// - NIP-62 needs the relay's URL, or a request to vanish could not name it.
     /// - NIP-67, hints in `EOSE`, needs `limit_extra`: the events that a result may have beyond its `limit`, so that it
     ///   includes all events of its last second.
     /// - NIP-78 needs application data to be served only to its author.
@@ -85,7 +82,7 @@ impl Settings {
             .collect()
     }
 
-    /// Builds the document. `epoch` identifies the store's change log.
+    /// Builds the document.
     pub(crate) fn document(&self, epoch: Option<u64>) -> Value {
         let info = self.info();
         // A client can resume reading at an offset of the change log (RELAY-15). A restore gives the log a new
@@ -123,9 +120,7 @@ impl Settings {
     /// Builds the document's field `limitation`.
     fn limitation(&self) -> Value {
         let limits = &self.fixed.limits;
-        // `demands` is what the relay requires of clients, such as proof of work or authentication.
         let demands = &self.rules.demands;
-        // `auth_required` is true if a client without keys is refused whatever its filters.
         let mut limitation = json!({
             "max_message_length": limits.message_bytes,
             "max_subscriptions": limits.subscriptions,
@@ -135,7 +130,7 @@ impl Settings {
             "max_subid_length": MAX_ID_CHARACTERS,
             "max_event_tags": limits.event_tags,
             "created_at_upper_limit": limits.created_at_ahead_secs,
-            "auth_required": self.may_read(&[], &[]).is_err(),
+            "auth_required": self.may_read_anonymously().is_err(),
         });
 
         // A program that embeds the relay can add its own checks of events. The relay does not know what they demand,

@@ -1,13 +1,8 @@
 //! Tracks which public keys may call which methods of the relay's management API (NIP-86, RELAY-32).
 //!
-//! - A *method* is one call of that API, such as `banpubkey`. `METHODS` lists the name and the `Call` of each.
-//! - A *role* is a named set of methods. `admin` and `moderator` are built in, and all others are *custom*.
-//! - A *grant* gives a method or a role to a key, or a method to a custom role. The code calls the granted name a
-//!   `right`, and its recipient the `holder`.
-//! - `Rights` is the result of all grants to a key: the methods that it may call, with its roles expanded.
-//!
-//! An *operator* is a key that may change the relay's settings while it runs. The configuration can name operators too,
-//! which this file does not cover.
+//! A *role* is a named set of [`METHODS`]. `admin` and `moderator` are built in, and all others are *custom*. A *grant*
+//! gives a *right* to a *holder*: a method or a role to a key, or a method to a custom role. The configuration can name
+//! operators too, which this file does not cover.
 
 use esker_nostr::PublicKey;
 use rpds::{HashTrieMapSync as Map, RedBlackTreeSetSync as Set};

@@ -1,11 +1,7 @@
 //! The members of groups (RELAY-27).
 //!
-//! A *group* is a set of authors for which the configuration has rules of their own. It has the authors that the
-//! configuration lists, and those of its *circle*: the keys that are at most `steps` hops from its `follows_of` in the
-//! graph of contact lists. With `steps = 1`, those are the keys in `follows_of` and everybody whom they follow.
-//!
-//! `node/groups.rs` reads the contact lists from the store, builds a `Followed` hop by hop, and passes it to `resolve`.
-//! `Settings::followed` has one entry for each of `rules.groups`, which is `None` until its circle is resolved.
+//! A group has the authors that the configuration lists, and those of its [`Circle`]. `node/groups.rs` reads the
+//! contact lists from the store, builds a [`Followed`] hop by hop, and passes it to [`Settings::resolve`].
 
 use std::{
     collections::{HashMap, HashSet},
@@ -20,8 +16,8 @@ use super::{Group, Rules, Settings, has};
 /// relay's memory with a huge list.
 const MEMBERS_MAX: usize = 1_000_000;
 
-/// The part of a group's definition that contact lists resolve. It has no name, so a renamed group keeps its
-/// members.
+/// The keys that are at most `steps` hops from a group's `follows_of` in the graph of contact lists. It has no name, so
+/// a renamed group keeps its members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Circle {
     /// The keys at the centre.
@@ -95,7 +91,7 @@ impl Settings {
     }
 
     pub(super) fn apply(&mut self, given: Arc<Rules>) {
-        let rules = self.recorded.complete(&given);
+        let rules = self.recorded.add_omitted(&given);
         let followed = |group: &Group| {
             let mut known = self
                 .groups()
@@ -105,10 +101,9 @@ impl Settings {
         };
 
         self.followed = rules.groups.iter().map(followed).collect();
-        // `shadowed` depends on the configuration too. It tells for each retention rule whether earlier rules already
-        // match all of its events.
         self.shadowed = super::retention::shadowed(&rules.retention.rules).into();
-        (self.rules, self.given) = (rules, given);
+        self.rules = rules;
+        self.given = given;
     }
 
     /// Sets the members of the groups with this circle, and returns whether that changed anything.

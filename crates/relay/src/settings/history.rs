@@ -1,20 +1,10 @@
 //! The recent changes of the settings, which operators can list and undo (RELAY-10, 67).
 //!
-//! A `Change` sets or clears the value of one *entry*. Its `Subject` says what sort of thing the entry is, such as an
-//! author's public key, a kind or a role. A `HistoryEntry` is not such an entry: it is a change that was made, with all
-//! that is needed to undo it. The changes of each entry are linked from the newest to the oldest.
+//! A [`HistoryEntry`] is a [`Change`] that was made, with all that is needed to undo it. The changes of each entry of
+//! the settings are linked from the newest to the oldest. They are indexed by [holder](holder_of), so that the history
+//! can forget everything about one key.
 //!
-//! An *action* is the changes that an operator has made in one step. They are consecutive, and are undone and forgotten
-//! together.
-//!
-//! - A *right* is an entry of two words that gives a role or a management method to a key or a role, such as
-//!   `KEY moderator` or `moderator banpubkey`.
-//! - An entry's *holder* is its first word. For a right, that is the key or role that has it. Most other entries have
-//!   only one word. The history groups the entries by holder, so that it can forget everything about one key.
-//! - A *member* is an author who is allowed. A membership may have an end.
-//! - The *quarantine* keeps hidden events, such as those of a banned author, so that they can be brought back. A change
-//!   of `Subject::Quarantine` deletes them forever. `Subject::Removal` records that the relay itself has moved events
-//!   into the quarantine or back.
+//! The changes of an action are consecutive, and are undone and forgotten together.
 
 use std::sync::Arc;
 
@@ -27,7 +17,7 @@ use super::{
 
 /// The number of latest changes that the history keeps, however old they are. The stored stream of settings, from which
 /// the history is built, keeps all changes.
-const LISTED: usize = 1000;
+const MIN_KEPT_CHANGES: usize = 1000;
 
 /// A change that was made.
 #[derive(Debug, Clone)]
@@ -44,14 +34,12 @@ pub(crate) struct HistoryEntry {
     /// If this change has deleted a role: the rights that named the role, and were deleted with it.
     pub(super) dropped: Vec<String>,
     /// If the entry is an author: the end of the membership before this change, in unix seconds.
-    pub(super) until: Option<i64>,
+    pub(super) previous_end: Option<i64>,
     /// If this change has given a membership with an end: that end, in unix seconds.
-    pub(crate) ends: Option<i64>,
-    /// The operator who made the change.
+    pub(crate) new_end: Option<i64>,
     pub(crate) by: Operator,
     /// The time of the change, in unix seconds.
     pub(crate) at: i64,
-    /// What the change does to stored events: it may hide, restore or delete them.
     pub(crate) effect: Option<Effect>,
     /// The number of events that the effect has changed, once it is carried out.
     pub(crate) events: Option<u64>,
@@ -68,8 +56,8 @@ impl HistoryEntry {
             before: None,
             previous: None,
             dropped: Vec::new(),
-            until: None,
-            ends: None,
+            previous_end: None,
+            new_end: None,
             by,
             at,
             effect: None,
@@ -87,7 +75,6 @@ impl HistoryEntry {
     /// role. The undo of a ban never leaves it in force.
     pub(crate) fn undoing(&self) -> Vec<Change> {
         let Change { subject, entry, .. } = &self.change;
-        // A right is given by allowing it. The string is the reason, which stays empty.
         let given = Value::Allowed(String::new());
         let rights = self
             .dropped
@@ -105,7 +92,7 @@ impl HistoryEntry {
     pub(crate) fn has_lapsed(&self, now: i64) -> bool {
         self.change.value.is_none()
             && matches!(self.before, Some(Value::Allowed(_)))
-            && self.until.is_some_and(|end| end <= now)
+            && self.previous_end.is_some_and(|end| end <= now)
     }
 
     /// The verb that describes the change, to be followed by its entry.
@@ -132,8 +119,7 @@ impl HistoryEntry {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct History {
     by_number: Map<i64, HistoryEntry>,
-    /// The number of each entry's latest change. It is indexed by `subject as usize`, and then by holder. Each holder
-    /// has a list of its entries, each with that number.
+    /// For each holder: its entries, each with the number of its latest change.
     latest: BySubject<Vec<(Arc<str>, i64)>>,
 }
 
@@ -156,28 +142,27 @@ impl History {
     }
 
     /// Makes the latest `changes` changes one action.
-    pub(super) fn join(&mut self, changes: usize) {
+    pub(super) fn join_into_action(&mut self, changes: usize) {
         let numbers: Vec<i64> = self.by_number.keys().rev().take(changes).copied().collect();
         for number in &numbers {
             if let Some(made) = self.get_mut(*number) {
-                // `numbers` is in descending order, so its last element is the action's first change.
                 made.action = numbers[numbers.len() - 1];
             }
         }
     }
 
-    /// Drops old actions. The actions of the latest [`LISTED`] changes stay, and so does every change that was made at
-    /// most `kept` seconds before the oldest of those.
+    /// Drops old actions. The actions of the latest [`MIN_KEPT_CHANGES`] changes stay, and so does every change that
+    /// was made at most `kept_secs` seconds before the oldest of those.
     ///
-    /// Call this only between actions. Until `join` has grouped the changes of an action, each looks like an action of
-    /// its own.
-    pub(super) fn forget_old_actions(&mut self, now: i64, kept: i64) {
-        let Some(oldest) = self.iter().nth_back(LISTED - 1) else {
+    /// Call this only between actions. Until `join_into_action` has grouped the changes of an action, each looks like
+    /// an action of its own.
+    pub(super) fn forget_old_actions(&mut self, now: i64, kept_secs: i64) {
+        let Some(oldest) = self.iter().nth_back(MIN_KEPT_CHANGES - 1) else {
             return;
         };
 
         // `min` keeps a change with a future time from making recent changes look old.
-        let cutoff = oldest.at.min(now).saturating_sub(kept);
+        let cutoff = oldest.at.min(now).saturating_sub(kept_secs);
         let is_old = |made: &&HistoryEntry| made.action < oldest.action && made.at < cutoff;
         let old: Vec<i64> = self.iter().take_while(is_old).map(|made| made.number).collect();
         for number in old {
@@ -205,7 +190,7 @@ impl History {
     pub(super) fn forget_before(&mut self, ban: i64) {
         let Some(made) = self.get_mut(ban) else { return };
         made.before = None;
-        made.until = None;
+        made.previous_end = None;
 
         let mut next = made.previous.take();
         while let Some(number) = next {

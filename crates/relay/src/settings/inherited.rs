@@ -8,8 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Group, Rules, Settings, has};
 
-/// The name of the group that has the recorded readers.
-const GROUP: &str = "recorded readers";
+const RECORDED_READERS_GROUP: &str = "recorded readers";
 
 /// A limit that a store keeps, unless [`Rules::lifted`] names it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,8 +33,8 @@ pub enum AccessLimit {
 
 impl AccessLimit {
     /// The limit that makes a kind private.
-    fn of_private(number: u16) -> Self {
-        if kind::APP_DATA.contains(&number) {
+    fn of_private(kind: u16) -> Self {
+        if kind::APP_DATA.contains(&kind) {
             Self::AppData
         } else {
             Self::PrivateKinds
@@ -57,8 +56,8 @@ impl AccessLimit {
 }
 
 /// False for the private kinds that every relay guards, or that no store keeps.
-fn needs_own_limit(number: u16) -> bool {
-    !PRIVATE.contains(&number) && !kind::is_ephemeral(number)
+fn needs_own_limit(kind: u16) -> bool {
+    !PRIVATE.contains(&kind) && !kind::is_ephemeral(kind)
 }
 
 /// What a configuration keeps from strangers. The operators' changes are not part of it, because the store has those anyway.
@@ -108,10 +107,9 @@ impl ReadLimits {
         }
     }
 
-    /// The limits that a configuration does not lift.
-    fn kept_by(&self, rules: &Rules) -> Self {
+    fn not_lifted_by(&self, rules: &Rules) -> Self {
         let keeps = |limit| !rules.lifted.contains(&limit);
-        let keeps_private = |number: &u16| keeps(AccessLimit::of_private(*number));
+        let keeps_private = |kind: &u16| keeps(AccessLimit::of_private(*kind));
         Self {
             readers: self.readers.clone().filter(|_| keeps(AccessLimit::Readers)),
             limits_writers: self.limits_writers && keeps(AccessLimit::Writers),
@@ -123,8 +121,8 @@ impl ReadLimits {
     }
 
     /// Adds the limits that a configuration omits.
-    pub(super) fn complete(&self, given: &Arc<Rules>) -> Arc<Rules> {
-        let kept = self.kept_by(given);
+    pub(super) fn add_omitted(&self, given: &Arc<Rules>) -> Arc<Rules> {
+        let kept = self.not_lifted_by(given);
         let mut completed = Arc::clone(given);
         if let Some(kinds) = kept.kinds.filter(|_| given.demands.read_kinds.is_empty()) {
             Arc::make_mut(&mut completed).demands.read_kinds = kinds.into_iter().collect();
@@ -141,7 +139,7 @@ impl ReadLimits {
         if !has_operator && rules.lists.authors.allowed.is_empty() && rules.groups.is_empty() {
             let keys = readers.iter().filter_map(|key| PublicKey::from_hex(key));
             rules.groups.push(Group {
-                name: GROUP.into(),
+                name: RECORDED_READERS_GROUP.into(),
                 authors: keys
                     .filter(|key| !has(&given.lists.authors.denied, key))
                     .collect(),
@@ -172,7 +170,8 @@ impl Settings {
     /// True if a key is an allowed author because a former configuration named it.
     pub(super) fn is_recorded_reader(&self, key: &PublicKey) -> bool {
         let mut groups = self.rules.groups.iter();
-        self.given.groups.is_empty() && groups.any(|group| group.name == GROUP && group.authors.contains(key))
+        self.given.groups.is_empty()
+            && groups.any(|group| group.name == RECORDED_READERS_GROUP && group.authors.contains(key))
     }
 
     /// True if the store was served with this limit, and the configuration does not lift it.
@@ -186,18 +185,18 @@ impl Settings {
     }
 
     /// The limits that keep the events of a kind from a stranger, apart from those of rooms.
-    pub(crate) fn limits_on(&self, number: u16) -> impl Iterator<Item = AccessLimit> + use<> {
+    pub(crate) fn limits_on(&self, kind: u16) -> impl Iterator<Item = AccessLimit> + use<> {
         use AccessLimit::{ReadKinds, ReadPolicy, Readers};
         let recorded = &self.recorded;
         let is_closed = self.limits_readers() || !self.stored.unreadable.is_empty();
         let has_policy = self.fixed.has_read_policies || self.keeps(ReadPolicy, recorded.has_policy);
         let is_unlisted = match &self.rules.demands.read_kinds {
             kinds if kinds.is_empty() => self.keeps(ReadKinds, recorded.kinds.is_some()),
-            kinds => !has(kinds, &number),
+            kinds => !has(kinds, &kind),
         };
-        let private = AccessLimit::of_private(number);
-        let is_private = has(&self.fixed.private_kinds, &number)
-            || self.keeps(private, recorded.private_kinds.contains(&number));
+        let private = AccessLimit::of_private(kind);
+        let is_private = has(&self.fixed.private_kinds, &kind)
+            || self.keeps(private, recorded.private_kinds.contains(&kind));
 
         let limits = [
             is_closed.then_some(Readers),
@@ -210,19 +209,19 @@ impl Settings {
 
     /// Those of [`limits_on`](Self::limits_on) that another store must have too. Every relay guards the usual private kinds,
     /// unless its operator says otherwise.
-    pub(crate) fn portable_limits_on(&self, number: u16) -> impl Iterator<Item = AccessLimit> + use<> {
-        let limits = self.limits_on(number);
-        limits.filter(move |limit| *limit != AccessLimit::PrivateKinds || needs_own_limit(number))
+    pub(crate) fn portable_limits_on(&self, kind: u16) -> impl Iterator<Item = AccessLimit> + use<> {
+        let limits = self.limits_on(kind);
+        limits.filter(move |limit| *limit != AccessLimit::PrivateKinds || needs_own_limit(kind))
     }
 
     /// The first of these limits that does not apply to the events of a kind here.
     pub(crate) fn first_lacking(
         &self,
-        number: u16,
+        kind: u16,
         limits: impl IntoIterator<Item = AccessLimit>,
     ) -> Option<AccessLimit> {
         let mut limits = limits.into_iter();
-        limits.find(|limit| self.limits_on(number).all(|own| own != *limit))
+        limits.find(|limit| self.limits_on(kind).all(|own| own != *limit))
     }
 
     /// The limits to record: those in force, and the recorded ones that this node neither applies nor lifts.
@@ -241,7 +240,7 @@ impl Settings {
         let unapplied = ReadLimits {
             readers: None,
             limits_writers: false,
-            ..self.recorded.kept_by(rules)
+            ..self.recorded.not_lifted_by(rules)
         };
         in_force.with(unapplied)
     }
@@ -273,7 +272,7 @@ impl Settings {
 
     /// For each recorded limit that this relay can neither apply nor has lifted: its name, and the line that lifts it.
     pub(crate) fn unmet_limits(&self) -> Vec<String> {
-        let kept = self.recorded.kept_by(&self.rules);
+        let kept = self.recorded.not_lifted_by(&self.rules);
         let mut unmet = Vec::new();
         if kept.has_policy && !self.fixed.has_read_policies {
             unmet.push("a read plugin (to do without, set `policy.read_plugin = \"\"`)".into());
@@ -282,16 +281,14 @@ impl Settings {
             unmet.push("a list of readable kinds (to do without, set `policy.read_kinds = []`)".into());
         }
 
-        let lacks = |number: &&u16| !has(&self.fixed.private_kinds, number);
-        for number in kept.private_kinds.iter().filter(lacks) {
-            let line = if kind::APP_DATA.contains(number) {
+        let lacks = |kind: &&u16| !has(&self.fixed.private_kinds, kind);
+        for kind in kept.private_kinds.iter().filter(lacks) {
+            let line = if kind::APP_DATA.contains(kind) {
                 "`events.private_app_data = false`"
             } else {
                 "`events.private_kinds` without it"
             };
-            unmet.push(format!(
-                "the private kind {number} (to make it public, set {line})"
-            ));
+            unmet.push(format!("the private kind {kind} (to make it public, set {line})"));
         }
         unmet
     }

@@ -1,17 +1,11 @@
 //! The relay's members, and the ends of their memberships (RELAY-54).
 //!
-//! `Settings` is a snapshot of the configuration (`self.rules`) and of the operators' changes (`self.stored`), which
-//! override it. Each change is a `Record` in a stored stream, which every *node* (relay process) applies in order. The
-//! functions that return records change nothing: their caller appends the records to that stream.
+//! A *named* member is one whose key an operator or the configuration gives explicitly, instead of a contact list.
 //!
-//! A *member* is an author whom an operator, a configured list or a configured group allows. A group can also take its
-//! members from contact lists. A *named* member is one whose key an operator or the configuration gives explicitly.
+//! A membership may have an end, at which it *lapses*: the member is [dismissed](Settings::dismissal). The [`Lapse`] is
+//! remembered with the key's privileges, so that they can be restored if the clock was wrong (RELAY-97).
 //!
-//! A *right* is a role or a single management method that was granted to a key. A key's *privileges* are the stored
-//! changes that allow it and grant its rights. A *dismissal* clears them all.
-//!
-//! A membership may have an *end*, in unix seconds. At that time it *lapses*: the member is dismissed. The lapse is
-//! remembered with the privileges, so that they can be restored if the clock was wrong (RELAY-97).
+//! The functions that return records change nothing: their caller appends the records to the stream of settings.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -26,7 +20,7 @@ use super::{
 
 /// The ends of memberships, both future and past.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Terms {
+pub(crate) struct MembershipEnds {
     /// The end of each membership that has one. It outlasts a ban, so that the key's roles still end.
     until: Map<PublicKey, i64>,
     /// The same ends, in the order of their times.
@@ -37,7 +31,7 @@ pub(crate) struct Terms {
     past_ends: Set<(i64, PublicKey)>,
 }
 
-impl Terms {
+impl MembershipEnds {
     /// Applies a record that sets, clears or reaches the end of a membership. Other records are ignored.
     pub(super) fn apply(&mut self, record: MemberRecord) {
         let (MemberRecord::Until { key, .. } | MemberRecord::Untimed(key) | MemberRecord::Lapsed { key, .. }) =
@@ -116,7 +110,7 @@ impl Settings {
 
     /// The keys that `lapses_at` makes members again, each with the time of its lapse.
     pub(crate) fn early_lapses(&self, now: i64) -> Vec<(PublicKey, i64)> {
-        let lapses = self.stored.terms.past_ends.iter().rev();
+        let lapses = self.stored.membership_ends.past_ends.iter().rev();
         let early = lapses.take_while(|(end, _)| *end > now.saturating_add(MAX_CLOCK_SKEW));
         let lapsed_at =
             |key: &PublicKey| Some(self.stored.history.latest(Subject::Author, &key.to_string())?.at);
@@ -127,7 +121,10 @@ impl Settings {
 
     /// The end of a member's membership, if it has one.
     pub(crate) fn member_until(&self, key: &PublicKey) -> Option<i64> {
-        self.stored.terms.until(key).filter(|_| self.is_member(key))
+        self.stored
+            .membership_ends
+            .until(key)
+            .filter(|_| self.is_member(key))
     }
 
     /// The keys that the configuration names.
@@ -152,7 +149,6 @@ impl Settings {
     /// Returns the named members in the order of their keys. The members from contact lists are left out.
     pub(crate) fn members(&self) -> impl Iterator<Item = PublicKey> {
         let configured = self.configured_keys();
-        // `stored.named` has the keys that operators have allowed or given a right.
         let mut named = self.stored.named.iter().copied().peekable();
         let mut listed = configured.clone().into_iter().peekable();
 
@@ -181,8 +177,7 @@ impl Settings {
         self.stored.grants.of(&key)
     }
 
-    /// Returns the records that clear a key's privileges and its end. They name `by` as their maker, and `at` as their
-    /// time.
+    /// Returns the records that clear a key's privileges and the end of its membership.
     pub(crate) fn dismissal(&self, key: PublicKey, by: Operator, at: i64) -> Vec<Record> {
         let clear = |change| Record::Change {
             change: Change {
@@ -194,7 +189,7 @@ impl Settings {
         };
         let untimed = self
             .stored
-            .terms
+            .membership_ends
             .until(&key)
             .map(|_| MemberRecord::Untimed(key.to_string()));
         let privileges = self.stored.privileges(&key).into_iter();
@@ -207,12 +202,10 @@ impl Settings {
     /// Returns the records for each membership that is due to lapse. If the clock was set back, it also
     /// returns the records that bring back each membership that has lapsed too early (RELAY-97).
     ///
-    /// Each item is about one key. `Record::together` marks its changes as one action, and `Operator::Local` says that
-    /// no operator's key has made them.
+    /// Each item is one action about one key.
     pub(crate) fn lapses_at(&self, now: i64) -> impl Iterator<Item = Vec<Record>> {
-        let terms = &self.stored.terms;
+        let membership_ends = &self.stored.membership_ends;
 
-        // Builds the records that end one membership, and remember what it had.
         let expire = move |&(until, key): &(i64, PublicKey)| {
             let lapse = Lapse {
                 // The time of the key's latest privilege counts as the start of the membership.
@@ -226,11 +219,10 @@ impl Settings {
             records
         };
 
-        // Builds the records that bring one lapsed membership back.
         let revert = move |(until, key): &(i64, PublicKey)| {
             // A clock that is far behind must not bring back every former member, so a membership returns only
             // if it had begun by `now`.
-            let lapse = terms
+            let lapse = membership_ends
                 .lapses
                 .get(key)
                 .filter(|lapse| lapse.since <= now.saturating_add(MAX_CLOCK_SKEW))?;
@@ -251,20 +243,22 @@ impl Settings {
             ))
         };
 
-        // `over` has the ends that are due, and `early` the lapses whose ends lie in the future.
-        let over = terms.ends.iter().take_while(move |(end, _)| *end <= now);
-        let early = terms.past_ends.iter().rev();
+        let due = membership_ends
+            .ends
+            .iter()
+            .take_while(move |(end, _)| *end <= now);
+        let early = membership_ends.past_ends.iter().rev();
         let early = early.take_while(move |(end, _)| *end > now.saturating_add(MAX_CLOCK_SKEW));
-        over.map(expire).chain(early.filter_map(revert))
+        due.map(expire).chain(early.filter_map(revert))
     }
 
-    /// Returns the record that restores a membership's end when the change `made` is undone. `made.until` is the end
-    /// before that change. Returns `None` if the change is not about an author, or there was and is no end.
+    /// Returns the record that restores a membership's end when the change `made` is undone. Returns `None` if the
+    /// change is not about an author, or there was and is no end.
     pub(crate) fn earlier_end(&self, made: &HistoryEntry) -> Option<Record> {
         let key = Target::of(&made.change)?.author()?;
-        match made.until {
+        match made.previous_end {
             Some(at) => Some(Record::until(&key, at)),
-            None => (self.stored.terms.until(&key))
+            None => (self.stored.membership_ends.until(&key))
                 .map(|_| Record::Members(MemberRecord::Untimed(key.to_string()))),
         }
     }
@@ -273,7 +267,6 @@ impl Settings {
     /// result.
     pub(crate) fn anticipate(&mut self, record: Record) {
         let stored = Arc::make_mut(&mut self.stored);
-        // `stored.number` is the number of the last applied record.
         stored.apply(stored.number + 1, record);
     }
 }

@@ -1,8 +1,5 @@
 //! The methods of NIP-86. Each is also a permission: whoever may call a method may make the same change in
 //! the console.
-//!
-//! NIP-86 is the relay management API, and the *console* is the operators' web interface. An *entry* is one
-//! key, event id, kind, address or word, which a method allows or denies. Its `Subject` says which of these it is.
 
 use super::{Change, Subject, Value};
 

@@ -1,12 +1,4 @@
 //! Decides what a client may read (RELAY-06, 26, 37).
-//!
-//! A client's *keys* are those that it has authenticated (NIP-42). A *private event* has a kind that is sent
-//! only to its author and its recipients.
-//!
-//! `Settings` is a snapshot of the relay's settings. Its `rules` are the configuration, whose `demands` are the
-//! requirements that clients must meet. `fixed` has the settings that cannot change while the relay runs. A key's
-//! `Standing` is its status on the relay. Both `Standing::Member` and `Standing::Reader` may read a relay that
-//! `limits_readers` to its members.
 
 use esker_nostr::{Filter, PublicKey, Reader, SortedList};
 
@@ -26,7 +18,6 @@ impl Settings {
 
         let access = self.access(keys);
         let is_member = |key| matches!(self.standing(key), Standing::Member | Standing::Reader);
-        // If the client does not qualify, this names those whom the relay serves.
         let unmet_demand = if self.limits_readers() {
             (!keys.iter().any(is_member)).then_some("its members")
         } else {
@@ -45,6 +36,11 @@ impl Settings {
                 .try_for_each(|filter| self.check_filter(filter))
                 .map(|()| access),
         }
+    }
+
+    /// Decides whether a client without keys may read at all, whatever its filters.
+    pub(crate) fn may_read_anonymously(&self) -> Result<Access, PrefixedReason> {
+        self.may_read(&[], &[])
     }
 
     /// Determines which private events the holder of these keys may see. Banned keys are ignored.
@@ -81,8 +77,8 @@ impl Settings {
     /// Returns `true` if a client gets its `AUTH` challenge only when a request needs a key, and not when it connects
     /// (RELAY-207).
     pub(crate) fn defers_challenge(&self) -> bool {
-        // Any filter can match the events of a private room (a NIP-29 group), so a relay with rooms cannot tell which
-        // requests need a key.
+        // Any filter can match the events of a private room, so a relay with rooms cannot tell which requests need a
+        // key.
         let has_rooms = self.rules.has_rooms;
         let each_read_needs_key = self.limits_readers() || self.rules.demands.auth_to_read;
         // No request tells whether its client would get a group's limits.

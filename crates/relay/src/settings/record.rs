@@ -1,12 +1,8 @@
 //! The records of the stream of settings. They are part of the stored format.
 //!
-//! The *stream of settings* is an append-only log of what changes at run time, such as bans and memberships. Every
-//! node (a process of the relay) replays it, and so builds the same settings. Records refer to each other by *number*,
-//! which is their position in the stream and is the same in every copy of the store.
-//!
-//! The *quarantine* holds removed Nostr events for a limited time, so that they can come back. Events get there by a
-//! ban or by a *sudden* removal: one that ageing does not explain, so that a setting or the clock may be wrong. A
-//! *case* is the events of one ban or sudden removal, and has the number of the record that began it.
+//! The stream is an append-only log of what changes at run time, such as bans and memberships. Every node replays it,
+//! and so builds the same settings. Records refer to each other by number, which is the same in every copy of the
+//! store.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +20,7 @@ pub(crate) enum Record {
         by: Operator,
         at: i64,
     },
-    /// Joins the last `changes` changes into one *action*: an operator made them in one step, and undoes them in one.
+    /// Joins the last `changes` changes into one action.
     Together { changes: usize },
     /// A token that works only once was used: a link, a signed request, or a session that has signed out.
     Used { token: String },
@@ -48,9 +44,9 @@ pub(crate) enum Record {
     Returned { case: i64, events: u64, at: i64 },
     /// The size limit has no room left for strangers' events, or has room again (RELAY-99).
     NoRoom(bool),
-    /// A record about members.
+    /// A change of a membership's end, or of the invites.
     Members(MemberRecord),
-    /// A key has asked to vanish (to have its events deleted, NIP-62), so it is no longer a member.
+    /// A key has asked to vanish, so it is no longer a member.
     Vanished { key: String },
     /// An operator has given up the unreadable record with this number.
     Dropped { record: i64 },
@@ -72,8 +68,7 @@ pub(crate) enum MemberRecord {
     Untimed(String),
     /// This key's membership has reached its end. The `Change` records just before this one have revoked it.
     Lapsed { key: String, lapse: Lapse },
-    /// A record that a feature, such as the invites, interprets itself. It is passed to the
-    /// [`Annex`](super::Annex), which is that feature's own state within the settings.
+    /// A record that the [`Annex`](super::Annex) interprets.
     #[serde(untagged)]
     Other(serde_json::Value),
 }

@@ -1,31 +1,15 @@
 //! Decides whether the relay keeps an event, or removes it because of a ban or its age (RELAY-28, 35, 36).
+//! `quarantine.rs` has the decisions about bans.
 //!
-//! `Settings` is a snapshot of the configuration (`rules`) and of the changes that the relay's *operators* have made at
-//! run time (`stored`), such as bans. An *admin* is an operator with all rights. A *room* is a NIP-29 group.
+//! A [`Keep`] rule matches events by their kind and their owner's group. The first matching rule applies, with the
+//! exceptions in [`Settings::rule_of`], which all keep an event longer.
 //!
-//! # Retention rules
-//!
-//! A `Keep` is one rule. It matches events by `kinds` (all if empty) and by the `group` of their owner (all if `None`),
-//! and keeps them for `days` (forever if `None`). An event's *owner* is its author, or the recipient of a gift wrap.
-//!
-//! The first matching rule applies, with the exceptions in [`Settings::rule_of`], which all keep an event longer. A
-//! rule is *shadowed* if the rules before it match every event that it does.
-//!
-//! A *group* is a configured set of authors. An author can belong to several, of which the first normally applies. The
-//! members of a group can come from contact lists, and are unknown until those are read. A rule that depends on unknown
-//! members removes nothing.
-//!
-//! # The quarantine
-//!
-//! The *quarantine* holds removed events for `undo_days`, so that they can come back. It gets the events that a ban
-//! *hides*, and those of a *sudden* removal: one that ageing does not explain, so that a setting or the clock may be
-//! wrong. The events of one ban or sudden removal form a *case*, which has a number.
-
-use std::sync::Arc;
+//! An author can belong to several groups, of which the first normally applies. Members that come from contact lists
+//! are unknown until those are read, and a rule that depends on unknown members removes nothing.
 
 use esker_nostr::{Event, EventFields, PublicKey, kind};
 
-use super::{Keep, Operator, Retention, Settings, Subject, Target, has};
+use super::{Keep, Retention, Settings, has};
 use crate::kinds;
 
 pub(crate) const DAY: i64 = 86_400;
@@ -49,20 +33,6 @@ pub(crate) enum RetentionDecision {
     },
 }
 
-/// What becomes of a case of the quarantine.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Hold {
-    /// Its events have been held since this time. They are deleted once the relay has run for `undo_days`
-    /// from then.
-    Since(i64),
-    /// Nothing can be decided, because a stored change of the settings cannot be read.
-    Unknown,
-    /// An operator has asked to delete its events forever.
-    Purged,
-    /// No ban or removal holds the case any more, so its events come back.
-    Lifted,
-}
-
 /// True for a deletion request or a request to vanish. Nothing removes these, or the relay would accept again
 /// what they have withdrawn.
 pub(crate) fn is_withdrawal(kind: u16) -> bool {
@@ -81,7 +51,6 @@ pub(crate) fn is_lasting(kind: u16) -> bool {
 }
 
 impl Keep {
-    /// Returns `false` for a lasting kind that the rule does not name.
     pub(crate) fn may_remove(&self, kind: u16) -> bool {
         !is_lasting(kind) || has(&self.kinds, &kind)
     }
@@ -108,7 +77,7 @@ impl Keep {
     }
 }
 
-/// For each rule, whether the rules before it match every event that it does.
+/// For each rule, whether it is *shadowed*: the rules before it match every event that it does.
 pub(super) fn shadowed(rules: &[Keep]) -> Vec<bool> {
     let is_shadowed = |(index, rule): (usize, &Keep)| {
         let earlier = || {
@@ -166,7 +135,7 @@ impl Settings {
         owner: PublicKey,
         now: i64,
     ) -> RetentionDecision {
-        if let Some(case) = self.hides(event) {
+        if let Some(case) = self.ban_hiding(event) {
             return RetentionDecision::Hidden { case };
         }
         self.retention_by_rules(event, owner, now)
@@ -214,53 +183,6 @@ impl Settings {
                 && matches!(kind, kinds::PUT_USER | kinds::REMOVE_USER | kinds::CREATE_INVITE)
     }
 
-    /// Returns the case of the ban that hides an event: that of its author, or else that of the event itself. If the
-    /// author is an operator, a ban of the event itself counts only if an admin has made it.
-    pub(crate) fn hides(&self, event: &impl EventFields) -> Option<i64> {
-        if self.stored.bans.is_empty() || is_permanent(event.kind()) {
-            return None;
-        }
-
-        let author = event.pubkey();
-        let reaches =
-            |case: &i64| !self.is_operator(Operator::Key(author)) || self.is_admin(self.stored.bans[case].by);
-        let of_event = || self.stored.case_of(Target::Event(event.id())).filter(reaches);
-        self.ban_of(&author).or_else(of_event)
-    }
-
-    /// Returns `true` if the operators may have changed since an `earlier` snapshot, through the configuration or a
-    /// grant. The existing bans may then hide further events, such as those of a former operator.
-    pub(crate) fn may_hide_more_than(&self, earlier: &Self) -> bool {
-        !Arc::ptr_eq(&self.rules, &earlier.rules)
-            || self.stored.grants.version != earlier.stored.grants.version
-    }
-
-    /// Decides whether the events in a case of the quarantine stay there, are deleted or come back.
-    pub(crate) fn hold(&self, case: i64) -> Hold {
-        // An operator's request to purge a case is stored as a setting under the case's number.
-        if self.stored.get(Subject::Quarantine, &case.to_string()).is_some() {
-            return Hold::Purged;
-        }
-
-        // The ban of an author counts as lifted once the configuration makes that author an operator.
-        let ban = self.stored.bans.get(&case).filter(|ban| match ban.target {
-            Target::Author(key) => self.ban_of(&key).is_some(),
-            Target::Event(_) => true,
-        });
-        // A case belongs to a ban or to a sudden removal. `held_at` is the time at which it last got events.
-        let removal = self.stored.removals.get(&case).map(|removal| removal.held_at);
-        match ban.map(|ban| ban.held_at).or(removal) {
-            _ if !self.stored.unreadable.is_empty() => Hold::Unknown,
-            Some(since) => Hold::Since(since),
-            None => Hold::Lifted,
-        }
-    }
-
-    /// The seconds for which the quarantine keeps events.
-    pub(crate) fn undo_seconds(&self) -> i64 {
-        i64::from(self.rules.undo_days) * DAY
-    }
-
     /// The size limit, unless it is a mistake.
     pub(crate) fn size_limit(&self) -> Option<u64> {
         self.rules
@@ -271,7 +193,7 @@ impl Settings {
 
     /// True if strangers' new events are refused, because the size limit cannot remove enough (RELAY-99).
     pub(crate) fn has_no_room_for_strangers(&self) -> bool {
-        self.stored.has_no_room && self.size_limit().is_some() && self.stranger_budget() > 0
+        self.stored.is_over_size_limit && self.size_limit().is_some() && self.stranger_budget() > 0
     }
 
     /// True if a rule says that an event is kept forever.
@@ -299,13 +221,12 @@ impl Settings {
     /// - It is shadowed. If "all kinds: 30 days" precedes "kind 0: forever", the order is probably a mistake, and
     ///   events of kind 0 are kept forever.
     ///
-    /// `None` means that no rule matches, or that the answer depends on unknown members. The event is then
-    /// kept.
+    /// `None` means that no rule matches, or that the result depends on unknown members. The event is then kept.
     fn rule_of(&self, kind: u16, owner: PublicKey) -> Option<usize> {
         let rules = &self.rules.retention.rules;
-        let mut best = self.first_rule(kind, owner)?;
+        let mut longest = self.first_rule(kind, owner)?;
         for (index, rule) in rules.iter().enumerate() {
-            if rule.keeps_longer_than(&rules[best]) && self.may_apply(index, kind) {
+            if rule.keeps_longer_than(&rules[longest]) && self.may_apply(index, kind) {
                 let applies = match &rule.group {
                     Some(_) if !self.knows_members() => return None,
                     Some(name) => self.groups_of(&[owner]).any(|group| group.name == *name),
@@ -313,10 +234,10 @@ impl Settings {
                     // never apply.
                     None => self.shadowed[index],
                 };
-                best = if applies { index } else { best };
+                longest = if applies { index } else { longest };
             }
         }
-        Some(best)
+        Some(longest)
     }
 
     /// Returns the index of the first rule that matches the kind and the owner's first group. The search ends with
@@ -344,7 +265,6 @@ impl Settings {
     /// There is one only if some rule matches all events, and no rule keeps events forever.
     pub(crate) fn longest_retention(&self) -> Option<i64> {
         let rules = &self.rules.retention.rules;
-        // Return `None` unless some rule matches all events.
         rules
             .iter()
             .find(|rule| rule.kinds.is_empty() && rule.group.is_none())?;

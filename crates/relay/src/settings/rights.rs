@@ -1,24 +1,14 @@
 //! Decides whether an operator may make a change or see a page (RELAY-32).
 //!
-//! An *operator* may change the relay's settings while it runs. An *admin* is an operator with every
-//! permission. Other operators have been granted *methods* of NIP-86, directly or through a role, and each
-//! method permits one sort of change. `Operator::Local` is somebody with direct access to the store, and is
-//! always an admin.
-//!
-//! A *role* is a named set of methods. A *right* is a role or a method that was granted to a *holder*, which is a key
-//! or a role. `Rights` is all that a key may do as a result. A `Method` is a method's name and its `Call`, which says
-//! what the method does.
-//!
-//! A `Change` sets one *entry* (such as a key or a word) of a *subject* (such as the authors or the words). It allows,
-//! denies or describes the entry, or clears it with the value `None`. To deny an author or an event is to *ban* it.
-//! Changes are stored as *records*. `self.stored` is their result, which overrides the configuration in `self.rules`.
+//! An *admin* is an operator with every permission, and [`Operator::Local`] always is one. Other operators have been
+//! granted [`Method`]s of the management API, directly or through a role. Each method permits one sort of [`Change`].
 
 use std::collections::BTreeSet;
 
 use esker_nostr::{Event, EventFields, PublicKey};
 
 use super::{
-    Change, Hold, Operator, Settings, Subject, Target, author,
+    CaseState, Change, Operator, Settings, Subject, Target, author,
     grants::Rights,
     has,
     methods::{ADMIN, CREATE_CLAIM, Call, METHODS, MODERATOR, Method},
@@ -58,7 +48,7 @@ impl Settings {
             Action::Inspect => self.is_admin(by).then_some(()).ok_or_else(|| FOR_ADMINS.into()),
             Action::Change(change, event) => {
                 self.check_permission(by, change)?;
-                event.map_or(Ok(()), |event| self.check_removal(by, change, event))?;
+                event.map_or(Ok(()), |event| self.check_event_ban(by, change, event))?;
                 self.check_validity(change)
             }
         }
@@ -88,7 +78,6 @@ impl Settings {
             .filter(|_| self.ban_of(key).is_none())
     }
 
-    /// Returns `true` for the local operator, a key that the configuration names, and a key with the role `admin`.
     pub(crate) fn is_admin(&self, operator: Operator) -> bool {
         let Operator::Key(key) = operator else { return true };
         self.is_configured_operator(&key) || self.rights(&key).is_some_and(|rights| rights.is_admin)
@@ -139,7 +128,7 @@ impl Settings {
     /// Checks that an operator may make changes of this type. Does not check that the change is valid.
     pub(crate) fn check_permission(&self, by: Operator, change: &Change) -> Result<(), String> {
         let current = self.stored.get(change.subject, &change.entry);
-        // Find the method that makes this change. If there is none, only an admin may make it.
+        // If no method makes this change, only an admin may make it.
         match METHODS.iter().find(|(_, call)| call.makes(change, current)) {
             _ if self.is_admin(by) => Ok(()),
             Some(method) if self.may_call(by, method) => Ok(()),
@@ -150,8 +139,7 @@ impl Settings {
         }
     }
 
-    /// Checks that an operator may ban this particular event.
-    fn check_removal(&self, by: Operator, change: &Change, event: &Event) -> Result<(), String> {
+    fn check_event_ban(&self, by: Operator, change: &Change, event: &Event) -> Result<(), String> {
         if change.denies() && is_withdrawal(event.kind()) {
             return Err(
                 "this event is a request to delete or to vanish, which must stay in force; if its text has \
@@ -182,12 +170,10 @@ impl Settings {
             (Subject::Role, _) if [ADMIN, MODERATOR].contains(&entry) || is_method(entry) => {
                 Err(format!("`{entry}` cannot be changed"))
             }
-            // `author` parses a public key.
             (Subject::Role, _) if author(entry).is_ok() => {
                 Err("a public key cannot be the id of a role".into())
             }
-            // Only an existing role can be deleted, and only a granted right revoked. The entry of a right is its
-            // holder, a space, and the role or method.
+            // Only an existing role can be deleted, and only a granted right revoked.
             (Subject::Role | Subject::Right, _) if change.value.is_none() => {
                 let known = self.stored.get(change.subject, entry).map(drop);
                 known.ok_or_else(|| match entry.split_once(' ') {
@@ -202,11 +188,9 @@ impl Settings {
                 let (holder, right) = entry.split_once(' ').unwrap_or_default();
                 self.check_grant(holder, right)
             }
-            // The events that a ban removes are held in a quarantine for a while, so that the ban can be undone. This
-            // change deletes them permanently, and its entry is the number of the change that has removed them.
-            (Subject::Quarantine, _) => match entry.parse().map(|case| self.hold(case)) {
-                Ok(Hold::Since(_)) => Ok(()),
-                Ok(Hold::Purged) => Err(format!("the events of change {entry} are already deleted")),
+            (Subject::Quarantine, _) => match entry.parse().map(|case| self.case_state(case)) {
+                Ok(CaseState::Since(_)) => Ok(()),
+                Ok(CaseState::Purged) => Err(format!("the events of change {entry} are already deleted")),
                 _ => Err(format!(
                     "change {entry} is not a ban of an author or an event that is still in force, nor a removal by the relay"
                 )),

@@ -1,8 +1,4 @@
 //! The part of the configuration that can be reloaded.
-//!
-//! An *allowed author* is a key that a list, a group or an operator allows. A *closed relay* serves only such
-//! authors. The *quarantine* holds removed events for a limited time, so that a mistake can be undone. A
-//! removal is *sudden* if ageing does not explain it. Ids such as RELAY-32 name the rules in `docs/contracts`.
 
 use esker_nostr::{PublicKey, SortedList};
 

@@ -3,8 +3,6 @@
 //!
 //! With `signers_and_wallets`, any client may send these kinds and subscribe to them, even on a relay that
 //! otherwise serves only allowed authors.
-//!
-//! An *allowed author* is a key that an operator has admitted, and a *stranger* is any other key.
 
 use esker_nostr::{Filter, kind::GROUP_MESSAGE};
 
@@ -38,8 +36,6 @@ fn is_signer_filter(filter: &Filter) -> bool {
 impl Settings {
     /// True if the exception is on. Damaged settings close the relay for signers too.
     pub(crate) fn serves_signers(&self) -> bool {
-        // `is_readable` is false while a record of the settings is damaged, unless it is given the key of a
-        // configured operator. The empty list claims no such exemption.
         self.rules.signers_and_wallets && self.is_readable(&[])
     }
 

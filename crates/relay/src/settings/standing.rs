@@ -1,10 +1,6 @@
 //! The standing of a key: what the operators' changes, the groups and the configured lists say about it, in
 //! this order of precedence. The decisions about writing and about reading both begin with it.
 //!
-//! An *allowed author* is a key that a list, a group or an operator allows. An *operator* may change the
-//! settings while the relay runs. A *group* is a configured set of authors. A *stranger* is any key that is not
-//! allowed or banned. The *lists* are the configuration's allowed and denied authors.
-//!
 //! A group has one of four settings for writing: it allows its members, forbids them to write, leaves the decision to
 //! the lists, or is *write-only*, which lets them publish but gives them no other right.
 
@@ -44,7 +40,7 @@ impl Settings {
         let only_writes =
             group.is_some_and(|group| group.write_only || group.writes == Some(true) && !is_trusted());
         let writes = group.filter(|_| !only_writes).and_then(|group| group.writes);
-        // `stored` has the operators' changes. An operator or a group that allows the key overrides the denied list.
+        // An operator or a group that allows the key overrides the denied list.
         if self.stored.allows(Target::Author(*key)) == Some(true) || writes == Some(true) {
             return Standing::Member;
         }
@@ -66,9 +62,8 @@ impl Settings {
         }
     }
 
-    /// Returns the number of the change with which an operator has banned this key. That number also names the
-    /// ban's *case*: its events, which are kept hidden for an undo. A key that the configuration makes an operator
-    /// cannot be banned.
+    /// Returns the case of an operator's ban of this key. A key that the configuration makes an operator cannot be
+    /// banned.
     pub(crate) fn ban_of(&self, key: &PublicKey) -> Option<i64> {
         let case = self.stored.case_of(Target::Author(*key));
         case.filter(|_| !self.is_configured_operator(key))

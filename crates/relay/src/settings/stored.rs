@@ -1,26 +1,9 @@
 //! The settings that operators have changed while the relay runs, and the work that those changes leave to do.
 //!
-//! The changes are numbered *records* in an append-only stream. Every *node* (process of the relay) builds the same
-//! `Stored` by applying the records in order. A *change* sets one *entry*, such as a public key or a kind, of a
-//! `Subject`. An *action* is the changes that an operator has made in one step. The *history* lists recent changes, so
-//! that they can be undone.
+//! Every node builds the same [`StoredSettings`] by applying the [`Record`]s in order.
 //!
-//! Access:
-//!
-//! - A *method* is one call of the management API (NIP-86), and a *role* is a named set of methods.
-//! - A *grant* gives a role or method (the *right*) to a key or role (the *holder*). It is stored as an entry of
-//!   `Subject::Right` with the text `holder right`.
-//! - An allowed key is a *member*, and its membership may have an end.
-//!
-//! Stored events:
-//!
-//! - The *quarantine* hides events for a limited time before they are deleted, so that they can come back.
-//! - A *sudden removal* is an automatic one that the events' ageing does not explain, so that a retention setting or
-//!   the clock may be wrong.
-//! - A *case* is the events that one ban or sudden removal has moved into the quarantine. It has the number of that
-//!   record.
-//! - A change with an [`Effect`] on stored events is *pending* until the *leader*, the node that does the background
-//!   work, has carried it out and written a `Done` record. If the store has no space for that, it is *deferred*.
+//! A change with an [`Effect`] on stored events is *pending* until the leader has carried it out and written a `Done`
+//! record. If the store has no space for that, it is *deferred*.
 //!
 //! All collections are persistent data structures, so a clone is cheap and shares their memory.
 
@@ -34,7 +17,7 @@ use super::{
     change::{self, BySubject, Change, Operator, Subject, Value},
     grants::Grants,
     history::{History, HistoryEntry},
-    membership::Terms,
+    membership::MembershipEnds,
     methods::{ADMIN, MODERATOR},
     record::{Cause, MemberRecord, Record},
 };
@@ -88,29 +71,32 @@ pub(crate) enum Target {
     Event(EventId),
 }
 
+/// The present value of an entry.
+#[derive(Debug, Clone)]
+struct Setting {
+    value: Value,
+    changed_at: i64,
+}
+
 /// The settings after all records up to a number.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Stored {
+pub(crate) struct StoredSettings {
     /// The number of the last record that was applied.
     pub(crate) number: i64,
-    /// For each subject, a map from an entry to its value and the time of its last change.
-    entries: BySubject<(Value, i64)>,
+    entries: BySubject<Setting>,
     // `targets`, `kinds` and `addresses` repeat parts of `entries` in parsed form, for fast look-ups. True means
     // allowed, and false denied.
     targets: HashMap<Target, bool>,
     kinds: HashMap<u16, bool>,
     addresses: HashMap<IpNet, bool>,
-    /// The denied words.
     pub(super) words: Set<String>,
     /// The roles and methods that keys and roles hold.
     pub(crate) grants: Grants,
     /// The keys that are allowed, or hold a grant.
     pub(super) named: Set<PublicKey>,
-    /// The times at which memberships end.
-    pub(crate) terms: Terms,
+    pub(crate) membership_ends: MembershipEnds,
     /// The bans by their cases. A case lasts until its ban is lifted.
     pub(crate) bans: Map<i64, Ban>,
-    /// The case of each banned target.
     cases: HashMap<Target, i64>,
     /// The sudden removals by their cases.
     pub(crate) removals: Map<i64, Removal>,
@@ -125,14 +111,14 @@ pub(crate) struct Stored {
     pub(crate) sessions_rotated_at: i64,
     /// The relay's own former signing keys. After an interrupted rotation, this may include the present key.
     pub(crate) former_keys: Set<PublicKey>,
-    /// True if the last prune has left the store above its size limit.
-    pub(crate) has_no_room: bool,
+    /// True if the last prune could not remove enough.
+    pub(crate) is_over_size_limit: bool,
     pub(crate) history: History,
     /// The state of the invites, or of another feature that keeps its records in this stream.
     pub(crate) annex: Option<Arc<dyn Annex>>,
 }
 
-impl Stored {
+impl StoredSettings {
     pub(crate) fn new(annex: Arc<dyn Annex>) -> Self {
         Self {
             annex: Some(annex),
@@ -144,9 +130,8 @@ impl Stored {
     pub(crate) fn apply(&mut self, number: i64, record: Record) {
         self.number = number;
         match record {
-            Record::Change { change, by, at } => self.change(HistoryEntry::new(number, change, by, at)),
-            // The latest `changes` changes were one action.
-            Record::Together { changes } => self.history.join(changes),
+            Record::Change { change, by, at } => self.apply_change(HistoryEntry::new(number, change, by, at)),
+            Record::Together { changes } => self.history.join_into_action(changes),
             Record::Done {
                 change,
                 events,
@@ -156,7 +141,7 @@ impl Stored {
                 if let Some(made) = self.history.get_mut(change).filter(|_| files > 0) {
                     made.files = files;
                 }
-                self.done(change, events, at);
+                self.apply_done(change, events, at);
             }
             Record::Deferred { change, events } => {
                 // The effect moves from `pending` to `deferred`. A change that is not pending is an earlier ban, which
@@ -175,17 +160,15 @@ impl Stored {
                     held_at: at,
                 };
                 self.removals.insert_mut(number, removal);
-                self.add_to_history(cause.entry(), Effect::Hide(number), at);
+                self.add_removal_to_history(cause.entry(), Effect::Hide(number), at);
             }
-            // Events of a sudden removal have come back from the quarantine.
             Record::Returned { case, events, at } => {
                 if let Some(removal) = self.removals.get_mut(&case) {
                     removal.open_since = None;
                 }
-                self.add_to_history(&format!("events of change {case}"), Effect::Restore(case), at);
+                self.add_removal_to_history(&format!("events of change {case}"), Effect::Restore(case), at);
                 self.set_event_count(number, events);
             }
-            // A record that only the annex can interpret.
             Record::Members(MemberRecord::Other(record)) => {
                 let next = self.annex.as_ref().and_then(|annex| annex.with(record));
                 self.annex = next.or(self.annex.take());
@@ -198,48 +181,43 @@ impl Stored {
                     && let Some(made) = self.history.get_mut(number)
                     && matches!(made.change.value, Some(Value::Allowed(_)))
                 {
-                    made.ends = Some(*at);
+                    made.new_end = Some(*at);
                 }
-                self.terms.apply(record);
+                self.membership_ends.apply(record);
             }
             Record::Vanished { key } => self.forget(&key),
             // An operator has given up an unreadable record.
             Record::Dropped { record } => drop(self.unreadable.remove_mut(&record)),
-            Record::NoRoom(has_no_room) => self.has_no_room = has_no_room,
+            Record::NoRoom(is_over) => self.is_over_size_limit = is_over,
             Record::SessionsRotated => self.sessions_rotated_at = number,
             Record::KeyRotated { former } => {
                 if let Some(key) = PublicKey::from_hex(&former) {
                     self.former_keys.insert_mut(key);
                 }
             }
-            // These records change no setting.
             Record::Used { .. } | Record::KeyCreated => {}
         }
     }
 
-    /// Drops old actions from the history. The latest ones stay, and so do those of the `kept` seconds before them.
-    pub(crate) fn forget_old_actions(&mut self, now: i64, kept: i64) {
-        self.history.forget_old_actions(now, kept);
+    pub(crate) fn forget_old_actions(&mut self, now: i64, kept_secs: i64) {
+        self.history.forget_old_actions(now, kept_secs);
     }
 
-    /// Adds a sudden removal, or the return of its events, to the history. `entry` describes the events.
-    fn add_to_history(&mut self, entry: &str, effect: Effect, at: i64) {
+    fn add_removal_to_history(&mut self, entry: &str, effect: Effect, at: i64) {
         let change = Change::new(Subject::Removal, entry, None);
         let mut made = HistoryEntry::new(self.number, change, Operator::Local, at);
         made.effect = Some(effect);
         self.history.push(entry.into(), made);
     }
 
-    /// Notes in the history how many events a change has reached.
     fn set_event_count(&mut self, change: i64, events: u64) {
         if let Some(made) = self.history.get_mut(change) {
             made.events = Some(events);
         }
     }
 
-    /// Applies a `Done` record: the effect of a change was carried out, or its case has got more events. `events` is
-    /// their number.
-    fn done(&mut self, change: i64, events: u64, at: i64) {
+    /// Applies a `Done` record: the effect of a change was carried out, or its case has got more events.
+    fn apply_done(&mut self, change: i64, events: u64, at: i64) {
         // In the records of older releases, `at` is 0.
         if let Some(ban) = self.bans.get_mut(&change).filter(|_| at != 0) {
             ban.held_at = at;
@@ -256,7 +234,7 @@ impl Stored {
     }
 
     /// Applies an operator's change, and adds it to the history with all that is needed to undo it.
-    fn change(&mut self, mut made: HistoryEntry) {
+    fn apply_change(&mut self, mut made: HistoryEntry) {
         let change = &made.change;
         let entry: Arc<str> = change.entry.as_str().into();
         made.before = self.get(change.subject, &entry).cloned();
@@ -265,16 +243,19 @@ impl Stored {
         if let Some(Target::Author(key)) = target {
             // Allowing a key clears the end of its membership. If the new membership has an end, an `Until`
             // record follows.
-            made.until = self.terms.until(&key);
+            made.previous_end = self.membership_ends.until(&key);
             if matches!(change.value, Some(Value::Allowed(_))) {
-                self.terms.set_until(key, None);
+                self.membership_ends.set_until(key, None);
             }
         }
 
         self.set(
             change.subject,
             &entry,
-            change.value.clone().map(|value| (value, made.at)),
+            change.value.clone().map(|value| Setting {
+                value,
+                changed_at: made.at,
+            }),
         );
 
         made.effect = match (target, change.subject) {
@@ -302,10 +283,10 @@ impl Stored {
 
     /// Sets an entry and its parsed forms. An entry that cannot be parsed is kept, because a later release
     /// may have written it.
-    fn set(&mut self, subject: Subject, entry: &Arc<str>, setting: Option<(Value, i64)>) {
+    fn set(&mut self, subject: Subject, entry: &Arc<str>, setting: Option<Setting>) {
         let is_allowed = setting
             .as_ref()
-            .map(|(value, _)| !matches!(value, Value::Denied(_)));
+            .map(|setting| !matches!(setting.value, Value::Denied(_)));
         match setting {
             Some(setting) => self.entries[subject as usize].insert_mut(Arc::clone(entry), setting),
             None => drop(self.entries[subject as usize].remove_mut(entry)),
@@ -326,10 +307,9 @@ impl Stored {
             Subject::Relay | Subject::Role | Subject::Quarantine | Subject::Removal => {}
         }
 
-        // `terms` remembers an expired membership (a *lapse*), so that it can be brought back. A new decision about
-        // the key discards that, and may change whether the key belongs in `named`.
+        // A new decision about a key discards its lapsed membership, which could otherwise be brought back.
         if let Some(key) = change::key_of(subject, entry) {
-            self.terms.forget_lapse(&key);
+            self.membership_ends.forget_lapse(&key);
             if self.allows(Target::Author(key)) == Some(true) || self.grants.of(&key).next().is_some() {
                 self.named.insert_mut(key);
             } else {
@@ -365,24 +345,23 @@ impl Stored {
         Some(Effect::Hide(made.number))
     }
 
-    /// Forgets everything but a ban about a key that has asked to vanish (NIP-62, RELAY-102). `holder` is the key in
-    /// hexadecimal.
-    fn forget(&mut self, holder: &str) {
-        let Some(key) = PublicKey::from_hex(holder) else {
+    /// Forgets everything but a ban about a key that has asked to vanish (RELAY-102).
+    fn forget(&mut self, key_hex: &str) {
+        let Some(key) = PublicKey::from_hex(key_hex) else {
             return;
         };
 
         for Change { subject, entry, .. } in self.privileges(&key) {
             self.set(subject, &entry.into(), None);
         }
-        self.terms.set_until(key, None);
-        self.terms.forget_lapse(&key);
+        self.membership_ends.set_until(key, None);
+        self.membership_ends.forget_lapse(&key);
 
         // The history loses all the key's changes, except for a current ban.
-        self.history.forget(Subject::Right, holder);
+        self.history.forget(Subject::Right, key_hex);
         match self.case_of(Target::Author(key)) {
             Some(ban) => self.history.forget_before(ban),
-            None => self.history.forget(Subject::Author, holder),
+            None => self.history.forget(Subject::Author, key_hex),
         }
 
         let next = self.annex.as_ref().and_then(|annex| annex.without(key));
@@ -391,13 +370,13 @@ impl Stored {
 
     /// True if [`forget`](Self::forget) would remove anything about this key.
     pub(crate) fn mentions(&self, key: PublicKey) -> bool {
-        let holder = key.to_string();
+        let key_hex = key.to_string();
         self.named.contains(&key)
-            || self.terms.mentions(&key)
-            || self.history.mentions(Subject::Right, &holder)
+            || self.membership_ends.mentions(&key)
+            || self.history.mentions(Subject::Right, &key_hex)
             || match self.case_of(Target::Author(key)) {
                 Some(ban) => self.history.has_past(ban),
-                None => self.history.mentions(Subject::Author, &holder),
+                None => self.history.mentions(Subject::Author, &key_hex),
             }
             || self
                 .annex
@@ -421,7 +400,13 @@ impl Stored {
 
     /// The time at which a key was last allowed or granted something that it still has.
     pub(crate) fn privileged_at(&self, key: &PublicKey) -> Option<i64> {
-        let at = |change: &Change| Some(self.entries[change.subject as usize].get(&*change.entry)?.1);
+        let at = |change: &Change| {
+            Some(
+                self.entries[change.subject as usize]
+                    .get(&*change.entry)?
+                    .changed_at,
+            )
+        };
         self.privileges(key).iter().filter_map(at).max()
     }
 
@@ -468,7 +453,7 @@ impl Stored {
             Target::of(change),
         ) {
             (Some(Value::Allowed(_)), Some(Value::Allowed(_)), Some(Target::Author(key))) => {
-                self.terms.until(&key).is_none()
+                self.membership_ends.until(&key).is_none()
             }
             // The reason of an allowed event has the dismissals of a report.
             (Some(Value::Denied(_)), Some(Value::Denied(_)), _)
@@ -477,15 +462,18 @@ impl Stored {
         }
     }
 
-    /// The setting of an entry.
     pub(crate) fn get(&self, subject: Subject, entry: &str) -> Option<&Value> {
-        self.entries[subject as usize].get(entry).map(|(value, _)| value)
+        self.entries[subject as usize]
+            .get(entry)
+            .map(|setting| &setting.value)
     }
 
     /// The entries of a subject, in order.
     pub(crate) fn entries(&self, subject: Subject) -> impl Iterator<Item = (&str, &Value)> {
         let entries = self.entries[subject as usize].iter();
-        let mut entries: Vec<_> = entries.map(|(entry, (value, _))| (&**entry, value)).collect();
+        let mut entries: Vec<_> = entries
+            .map(|(entry, setting)| (&**entry, &setting.value))
+            .collect();
         entries.sort_unstable_by_key(|(entry, _)| *entry);
         entries.into_iter()
     }

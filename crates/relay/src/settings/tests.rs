@@ -10,7 +10,9 @@ use std::sync::Arc;
 
 use esker_nostr::{Event, EventFields, Keys, PublicKey, SortedList, testing::unsigned};
 
-use super::{Change, Circle, Fixed, Followed, Group, Operator, Record, Rules, Settings, Subject, Value};
+use super::{
+    Change, Circle, FixedSettings, Followed, Group, Operator, Record, Rules, Settings, Subject, Value,
+};
 
 pub(crate) const NOW: i64 = 1_700_000_000;
 pub(crate) const DAY: i64 = 86_400;
@@ -47,11 +49,11 @@ pub(crate) fn settings(edit: impl FnOnce(&mut Rules)) -> Settings {
     with_fixed(|_| {}, edit)
 }
 
-fn with_fixed(fix: impl FnOnce(&mut Fixed), edit: impl FnOnce(&mut Rules)) -> Settings {
-    let mut fixed = Fixed {
+fn with_fixed(fix: impl FnOnce(&mut FixedSettings), edit: impl FnOnce(&mut Rules)) -> Settings {
+    let mut fixed = FixedSettings {
         indexes: esker_events_api::Indexes::default(),
         private_kinds: kinds(&[4, 1059]),
-        ..Fixed::default()
+        ..FixedSettings::default()
     };
     let mut rules = Rules {
         operators: vec![key(OWNER)],

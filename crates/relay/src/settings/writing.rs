@@ -1,19 +1,7 @@
 //! Decides whether a client may write an event (RELAY-25, 26, 36, 38, 39, 206, 220).
 //!
-//! `self.rules` and `self.fixed` are the configuration. `self.stored` has the decisions that operators have made while
-//! the relay runs, which override the configuration. A *group* is a configured set of authors with its own limits.
-//!
-//! Together they give each key a `Standing`:
-//!
-//! - A `Member`, or *allowed author*, may write even if the relay is closed to strangers (`limits_writers`).
-//! - A `Writer` may publish its own events, but has no other right.
-//! - A `Stranger` is a key about which nothing is decided.
-//! - A key of any other standing, such as `Banned`, may not write.
-//!
-//! A *withdrawal* is a deletion request or a request to vanish. A *room* is a chat of NIP-29, and a *group message* is
-//! an encrypted message of kind 445. Neither is related to the configured groups. A *gift wrap* (NIP-59) is an
-//! encrypted event that is signed with a one-time key. An *open kind* is a kind that remote signers and wallets use,
-//! and that any client may send if the configuration says so.
+//! The decision depends on the [`Standing`] of the event's [`writer`]. A *group message* (kind 445) is an encrypted
+//! message under a one-time key, and is unrelated to both the configured groups and rooms.
 
 use esker_nostr::{Event, EventFields, PublicKey, kind};
 
@@ -23,21 +11,20 @@ use super::{
 use crate::{counters::Refusal, kinds, reason::PrefixedReason, text};
 
 /// An event on its way in.
-pub(crate) struct Write<'a> {
+pub(crate) struct WriteRequest<'a> {
     pub(crate) event: &'a Event,
     /// The keys that the client has authenticated. `None` for an event from another relay.
     pub(crate) keys: Option<&'a [PublicKey]>,
     /// True once the signature is checked. Until then, the event's author may be forged.
     pub(crate) is_verified: bool,
-    /// The current time in Unix seconds.
     pub(crate) now: i64,
 }
 
 /// The counter that a refusal increases, and the reason that the client gets.
 pub(super) type Refused = (Refusal, PrefixedReason);
 
-/// The kinds that are signed with a one-time key, so that their author does not identify the sender.
-const ONE_TIME: [u16; 3] = [kind::GIFT_WRAP, kind::EPHEMERAL_GIFT_WRAP, kind::GROUP_MESSAGE];
+/// The author of these kinds does not identify the sender.
+const ONE_TIME_KEY_KINDS: [u16; 3] = [kind::GIFT_WRAP, kind::EPHEMERAL_GIFT_WRAP, kind::GROUP_MESSAGE];
 
 /// The refusal of an event of those kinds from a client that has not authenticated.
 const SENDER_UNKNOWN: &str = "only an allowed author may send this event here (NIP-42)";
@@ -49,7 +36,6 @@ fn writer(event: &Event) -> PublicKey {
     if event.kind() == kind::EPHEMERAL_GIFT_WRAP {
         return tagged(event, &["p"]).next().unwrap_or_else(|| event.pubkey());
     }
-    // `owner` returns the recipient only for the gift wraps that are not ephemeral.
     event.owner()
 }
 
@@ -64,7 +50,7 @@ impl Settings {
     ///
     /// Before the signature check, this checks the client's authentication, the proof of work, the kind and the
     /// words. After it, this checks the author, bans and the event's age.
-    pub(crate) fn may_write(&self, write: &Write<'_>) -> Result<(), Refused> {
+    pub(crate) fn may_write(&self, write: &WriteRequest<'_>) -> Result<(), Refused> {
         let event = write.event;
         // While the stored settings are damaged, only the configured operators may write.
         self.check_readable(&[event.pubkey()])
@@ -81,22 +67,20 @@ impl Settings {
             };
         }
 
-        // The second call, after the signature check.
         if write.is_verified {
             self.check_author(write)?;
             return self.check_retention(event, write.now);
         }
 
-        // The first call, before the signature check.
         if let Some(keys) = write.keys {
-            self.check_sender(event, keys)?;
+            self.check_authenticated(event, keys)?;
         }
         // A member's withdrawal skips the remaining checks. Another author's withdrawal skips them only if it
         // withdraws a stored event. That takes a lookup in the store, so the relay's policies decide it, not this file.
         if is_withdrawal(event.kind()) && self.standing(&event.pubkey()) == Standing::Member {
             return Ok(());
         }
-        self.check_work(event)?;
+        self.check_proof_of_work(event)?;
         self.check_kind(event)?;
         self.check_words(event)
     }
@@ -132,11 +116,10 @@ impl Settings {
     }
 
     /// Checks that the client has authenticated, if this event needs that.
-    fn check_sender(&self, event: &Event, keys: &[PublicKey]) -> Result<(), Refused> {
+    fn check_authenticated(&self, event: &Event, keys: &[PublicKey]) -> Result<(), Refused> {
         // A banned key counts as authenticated only for a withdrawal.
         let counts = |key| is_withdrawal(event.kind()) || self.standing(key) != Standing::Banned;
-        // `demand` names the requirement that the client fails, if any.
-        let demand = if kind::APP_DATA.contains(&event.kind()) && self.guards_app_data() {
+        let unmet_demand = if kind::APP_DATA.contains(&event.kind()) && self.guards_app_data() {
             (!keys.contains(&event.pubkey()))
                 .then_some("app data only from its authenticated author (NIP-78)")
         } else {
@@ -146,14 +129,14 @@ impl Settings {
             is_unknown.then_some("events only from authenticated clients (NIP-42)")
         };
 
-        demand.map_or(Ok(()), |demand| {
-            let reason = PrefixedReason::unauthorized(keys, format!("this relay accepts {demand}"));
+        unmet_demand.map_or(Ok(()), |unmet_demand| {
+            let reason = PrefixedReason::unauthorized(keys, format!("this relay accepts {unmet_demand}"));
             Err((Refusal::Unauthenticated, reason))
         })
     }
 
-    /// Checks the proof of work, which is the number of leading zero bits of the id (NIP-13).
-    fn check_work(&self, event: &Event) -> Result<(), Refused> {
+    /// The proof of work is the number of leading zero bits of the id (NIP-13).
+    fn check_proof_of_work(&self, event: &Event) -> Result<(), Refused> {
         let mut bits = 0;
         for byte in event.id().0 {
             bits += byte.leading_zeros();
@@ -174,13 +157,15 @@ impl Settings {
     /// then the configured lists.
     fn check_kind(&self, event: &Event) -> Result<(), Refused> {
         let kind = event.kind();
-        let own = self.group_of(&[writer(event)]).map(|group| &group.kinds);
+        let group_kinds = self.group_of(&[writer(event)]).map(|group| &group.kinds);
         // The group's list applies only if it is not empty, and no operator has decided about this kind.
-        let detail = match own.filter(|own| !own.is_empty() && self.stored.allows_kind(kind).is_none()) {
-            Some(own) if has(own, &kind) => return Ok(()),
-            Some(own) => format!(
+        let detail = match group_kinds
+            .filter(|group_kinds| !group_kinds.is_empty() && self.stored.allows_kind(kind).is_none())
+        {
+            Some(group_kinds) if has(group_kinds, &kind) => return Ok(()),
+            Some(group_kinds) => format!(
                 "this relay does not accept kind {kind} from this author; allowed kinds: {}",
-                text::kinds(own)
+                text::kinds(group_kinds)
             ),
             None if self.takes_kind(kind) => return Ok(()),
             None => format!("this relay does not accept events of kind {kind}"),
@@ -210,7 +195,7 @@ impl Settings {
     }
 
     /// Checks that the event's author, or the recipient of a gift wrap, may write to this relay.
-    fn check_author(&self, Write { event, keys, .. }: &Write<'_>) -> Result<(), Refused> {
+    fn check_author(&self, WriteRequest { event, keys, .. }: &WriteRequest<'_>) -> Result<(), Refused> {
         let blocked = |detail: &str| Err((Refusal::DeniedAuthor, PrefixedReason::blocked(detail)));
         let author = event.pubkey();
         let writer = writer(event);
@@ -225,16 +210,15 @@ impl Settings {
             standing => standing,
         };
 
-        // The arms with an empty body continue with the check for tagged members below. `keys.is_some()` means
-        // that the event comes from a client, and not from another relay.
+        let is_from_client = keys.is_some();
         match standing {
             Standing::Member | Standing::Writer => return Ok(()),
             // The relay is open to strangers, or has signed the event itself.
             Standing::Stranger if !self.limits_writers() || self.own_key == Some(author) => return Ok(()),
-            Standing::Stranger if keys.is_some() && self.is_open_kind(event.kind()) => return Ok(()),
+            Standing::Stranger if is_from_client && self.is_open_kind(event.kind()) => return Ok(()),
             // Anybody may ask to leave a room. The room's own rules refuse the request of an author who is not in it.
             Standing::Stranger
-                if self.rules.has_rooms && event.kind() == kinds::LEAVE_ROOM && keys.is_some() =>
+                if self.rules.has_rooms && event.kind() == kinds::LEAVE_ROOM && is_from_client =>
             {
                 return Ok(());
             }
@@ -255,12 +239,12 @@ impl Settings {
         // A stranger's event passes if it tags a member. An event under a one-time key also passes if the
         // client has authenticated as a member.
         let is_member = |key: PublicKey| self.standing(&key) == Standing::Member;
-        let one_time_keys = keys.filter(|_| ONE_TIME.contains(&event.kind()));
+        let one_time_keys = keys.filter(|_| ONE_TIME_KEY_KINDS.contains(&event.kind()));
         if one_time_keys.is_some_and(|keys| keys.iter().copied().any(is_member)) {
             return Ok(());
         }
         if tagged(event, &["p", "P"]).any(is_member) {
-            return self.check_mention(event, keys.is_none());
+            return self.check_mention(event, !is_from_client);
         }
         // The client has not authenticated yet, and the event may pass once it does.
         if one_time_keys.is_some_and(<[_]>::is_empty) {

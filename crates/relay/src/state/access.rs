@@ -1,7 +1,7 @@
 //! Records the relay's access rules in its store, because neither a backup nor `--store` brings the configuration along.
 //!
 //! The store keeps its limits on reading until a configuration lifts them (RELAY-231). Its other rules only cause a
-//! warning after a restore (RELAY-164). They are saved with the *epoch* of the change log, which a restore replaces, so
+//! warning after a restore (RELAY-164). They are saved with the epoch of the change log, which a restore replaces, so
 //! rules from another epoch are those of a backup.
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
@@ -14,12 +14,11 @@ use tokio::time::sleep;
 
 use crate::{
     finding::{Finding, Level},
-    node::{Copier, Item, Node, Part, Restore, Transfer, Work},
+    node::{Copier, Item, Node, Part, PartFuture, Restore, Transfer},
     services::{Service, ServiceError},
     settings::{AccessLimit, ReadLimits, Settings},
 };
 
-/// The name under which the store keeps the `RecordedAccess`.
 const BLOB: &str = "relay.access";
 
 /// The time between two attempts to record rules that are not accepted yet.
@@ -158,9 +157,8 @@ fn rules_of(settings: &Settings) -> BTreeSet<AccessRule> {
         .collect()
 }
 
-/// Adds the rules of `source` to those that `node` is expected to apply, when the events of `source` are merged
-/// into `node`. `source` is another store, and `node` is the destination. Returns the source's rules that the
-/// destination does not apply.
+/// Adds the rules of `source` to those that `node` is expected to apply, when the events of `source` are merged into
+/// `node`. Returns the source's rules that `node` does not apply.
 pub(crate) async fn expect_access(source: &Node, node: &Node) -> Result<Vec<AccessRule>, Error> {
     let expected = RecordedAccess::read(source).await?;
     let mut own = RecordedAccess::read(node).await?;
@@ -214,13 +212,13 @@ pub(crate) async fn inherit_last_access(node: &Node) {
         Ok(recorded) => recorded.limits(),
         Err(_) => ReadLimits::closed(),
     };
-    node.swap(|settings| settings.inherit(limits));
+    node.swap_settings(|settings| settings.inherit(limits));
 }
 
 /// Applies the limits that the store has recorded.
 pub(crate) async fn inherit_access(node: &Node) -> Result<(), Error> {
     let limits = RecordedAccess::read(node).await?.limits();
-    node.swap(|settings| settings.inherit(limits));
+    node.swap_settings(|settings| settings.inherit(limits));
     Ok(())
 }
 
@@ -280,7 +278,8 @@ async fn record(node: &Node) -> Result<bool, Error> {
         ..recorded.clone()
     };
     if is_accepted {
-        (present.epoch, present.rules) = (epoch, rules_of(&node.settings()));
+        present.epoch = epoch;
+        present.rules = rules_of(&node.settings());
     }
 
     if present != recorded {
@@ -298,8 +297,8 @@ async fn try_to_record(node: &Node) -> bool {
     })
 }
 
-/// Returns the service that keeps the recorded rules up to date. They are first recorded before the relay
-/// serves (`prepared`), so that its first backup has them. The leader is the one node that runs such services.
+/// Returns the service that keeps the recorded rules up to date. They are first recorded before the relay serves, so
+/// that its first backup has them.
 pub(super) fn service() -> Service {
     Service::on_leader("access rules", follow).prepared(async |node| {
         check_access(&node)?;
@@ -324,8 +323,7 @@ async fn follow(node: Arc<Node>) -> Result<(), ServiceError> {
     }
 }
 
-/// Registers the recorded rules as a `Part`, one kind of the relay's stored state. A copy of the store then includes
-/// the blob (`Copier`), and the health report warns of missing rules (`findings`).
+/// The recorded rules as a part of the relay's state.
 pub(crate) struct AccessState;
 
 impl Part for AccessState {
@@ -341,7 +339,7 @@ impl Part for AccessState {
         Box::pin(async { Ok(inherit_access(node).await?) })
     }
 
-    fn carry_over<'n>(&'n self, Restore { previous, node, .. }: &'n Restore) -> Work<'n> {
+    fn carry_over<'n>(&'n self, Restore { previous, node, .. }: &'n Restore) -> PartFuture<'n> {
         let limits = previous.settings().read_limits();
         Box::pin(async move { Ok(add_limits(node, limits).await?) })
     }
@@ -351,7 +349,7 @@ impl Part for AccessState {
         node.settings().first_lacking(event.kind(), limits).is_some()
     }
 
-    fn findings<'n>(&'n self, node: &'n Node) -> Work<'n, Vec<Finding>> {
+    fn findings<'n>(&'n self, node: &'n Node) -> PartFuture<'n, Vec<Finding>> {
         Box::pin(async move {
             let settings = node.snapshot();
             let inherited = match (settings.inherits_readers(), has_rooms_off(&settings)) {
@@ -383,7 +381,7 @@ impl Part for AccessState {
 
 impl Copier for AccessState {
     /// The limits precede the events. A destination that has recorded its own keeps those, and must have the source's too.
-    fn before_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
+    fn before_events<'t>(&'t mut self, transfer: &'t Transfer) -> PartFuture<'t> {
         Box::pin(async move {
             let Transfer { source, target, .. } = transfer;
             let copied_blob = format!("{}access", Transfer::BLOBS);
@@ -394,9 +392,9 @@ impl Copier for AccessState {
             }
 
             let own = RecordedAccess::read(target).await?;
-            let copied: RecordedAccess = target.blob(&copied_blob).await?.unwrap_or_default();
+            let last_copied: RecordedAccess = target.blob(&copied_blob).await?.unwrap_or_default();
             // An interruption between the two writes leaves `own` equal to `theirs`.
-            if theirs != copied && (own == copied || own == theirs) {
+            if theirs != last_copied && (own == last_copied || own == theirs) {
                 target.save_blob(BLOB, &theirs).await?;
                 target.save_blob(&copied_blob, &theirs).await?;
             }
@@ -405,7 +403,8 @@ impl Copier for AccessState {
                 node.read_changes().await?;
                 inherit_access(node).await?;
             }
-            let [theirs, own] = [source, target].map(|node| node.snapshot());
+            let theirs = source.snapshot();
+            let own = target.snapshot();
             // Any kind that neither list names behaves like the last.
             let kinds = [
                 theirs.read_limits().private_kinds,
@@ -416,8 +415,8 @@ impl Copier for AccessState {
                 .concat()
                 .into_iter()
                 .find_map(|kind| own.first_lacking(kind, theirs.portable_limits_on(kind)));
-            let rooms = theirs.hides_unknown_rooms() && !own.hides_unknown_rooms();
-            match lacking.or(rooms.then_some(AccessLimit::Rooms)) {
+            let lacks_rooms = theirs.hides_unknown_rooms() && !own.hides_unknown_rooms();
+            match lacking.or(lacks_rooms.then_some(AccessLimit::Rooms)) {
                 Some(limit) => Err(format!(
                     "the destination was served without {}, so more people could read the events there; copy to a new store",
                     limit.setting()
@@ -435,11 +434,11 @@ mod tests {
     use esker_events_memory::MemoryStore;
 
     use super::*;
-    use crate::settings::{Fixed, Rules};
+    use crate::settings::{FixedSettings, Rules};
 
     async fn settings_under(record: &str) -> Arc<Settings> {
         let store = Arc::new(MemoryStore::open(Options::default()));
-        let node = Node::in_memory(store, Settings::new(Fixed::default(), Rules::default()));
+        let node = Node::in_memory(store, Settings::new(FixedSettings::default(), Rules::default()));
         let log = node.store.log();
         log.save_state(BLOB.into(), Some(record.into())).await.unwrap();
         inherit_access(&node).await.unwrap();

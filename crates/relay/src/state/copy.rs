@@ -5,14 +5,8 @@
 //! interrupted, or repeated while the source still serves clients. Each part's [`Copier`] runs before each
 //! page of events, and again when the events have caught up.
 //!
-//! The *change log* lists a store's accepted events and removals in commit order. An *offset* is a position in
-//! it, and its *epoch* is a number that identifies the log. A *part* is one kind of state, such as the
-//! settings. A *blob* is a small named value in the event store. A *run* is one `StoreCopy`, and the
-//! destination is also called the *target*.
-//!
-//! A `Node` gives access to one store. Besides the events, a store has a *coordination* side, with *objects* (queues,
-//! streams and schedules), secrets and locks. Those that no part of the relay `owns` belong to *applications*: other
-//! programs that use the same store as their job queue.
+//! The queues, streams, schedules, secrets and locks that no part of the relay owns belong to *applications*: other
+//! programs that use the same store.
 
 use std::{mem::take, sync::Arc};
 
@@ -32,8 +26,8 @@ type Result<T = ()> = std::result::Result<T, CopyError>;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CopyError {
-    /// The destination has events and this relay's key, but no earlier run has saved a position. So it is a copy that
-    /// was made in another way, and that this run cannot bring up to date.
+    /// The destination has events and this relay's key, but no earlier copy has saved a position. So it was made in
+    /// another way, and cannot be brought up to date.
     #[error(
         "the destination holds another state of this relay, and would keep events that the source has \
          deleted; copy to a new store"
@@ -91,7 +85,6 @@ pub async fn is_same_store(source: &Store, target: &Store) -> esker_coord_runtim
 
 /// A copy in progress. It continues where an earlier one between the same stores has stopped.
 pub struct StoreCopy {
-    /// The two stores, and the list of what could not be copied.
     transfer: Transfer,
     /// One for each part that has state to copy.
     copiers: Vec<Box<dyn Copier>>,
@@ -114,7 +107,7 @@ pub struct StoreCopy {
 }
 
 impl StoreCopy {
-    /// Prepares a run, which continues at the saved position if there is one. If the destination is unsuitable, this
+    /// Prepares a copy, which continues at the saved position if there is one. If the destination is unsuitable, this
     /// fails before it has changed the destination.
     pub(crate) async fn begin(
         source: Arc<Node>,
@@ -126,10 +119,11 @@ impl StoreCopy {
         let end = log.end().await?;
         let target_end = target.store.log().end().await?;
 
-        // Load the position of the previous run into `saved`, which stays `None` in a first run. The source keeps it
-        // under a name with the destination's epoch. For a backup, the destination keeps it in a blob instead.
+        // The source keeps the position of the previous copy under a name with the destination's epoch. For a backup,
+        // the destination keeps it in a blob instead.
+
         let consumer = format!("copy to {:016x}", target_end.epoch());
-        let mut saved = log.position_of(consumer.clone()).await?;
+        let mut saved_position = log.position_of(consumer.clone()).await?;
         let start = LogPosition::start(end.epoch(), end.offset());
         // This number tells the source from others that were copied into the same destination.
         let mut source_id = end.epoch();
@@ -137,15 +131,13 @@ impl StoreCopy {
         if let CopySource::Backup(hash) = kind {
             let blob = format!("{}offset.{hash:016x}", Transfer::BLOBS);
             if let Some(offset) = target.blob::<i64>(&blob).await? {
-                saved = Some(saved.unwrap_or(start).at(offset.min(end.offset())));
+                saved_position = Some(saved_position.unwrap_or(start).at(offset.min(end.offset())));
             }
             source_id = hash;
             offset_blob = Some(blob);
         }
 
-        // This blob has `Transfer::first_offset`: the offset at which the destination's log ended before the first run.
-        // The events up to that offset were not copied from this source.
-        let first_blob = format!("{}from.{source_id:016x}", Transfer::BLOBS);
+        let first_offset_blob = format!("{}from.{source_id:016x}", Transfer::BLOBS);
         let limits = PageLimits {
             events: 2_000,
             bytes: 4 << 20,
@@ -161,14 +153,14 @@ impl StoreCopy {
             takes_apps,
             consumer,
             offset_blob,
-            tail: LogTail::new(Arc::clone(&source.store), saved).with_limits(limits),
+            tail: LogTail::new(Arc::clone(&source.store), saved_position).with_limits(limits),
             settings_wakes: source.stream.listen().await?,
             transfer: Transfer {
                 origin: match kind {
                     CopySource::JobDatabase(hash) => hash,
                     CopySource::Relay | CopySource::Backup(_) => source_id,
                 },
-                first_offset: target.blob(&first_blob).await?.unwrap_or(0),
+                first_offset: target.blob(&first_offset_blob).await?.unwrap_or(0),
                 source: Arc::clone(&source),
                 target: Arc::clone(&target),
                 omissions: parking_lot::Mutex::default(),
@@ -178,9 +170,9 @@ impl StoreCopy {
             refused: 0,
         };
 
-        // A first run reads only the events that the source still has, and no earlier removals. If the destination is
+        // A first copy reads only the events that the source still has, and no earlier removals. If the destination is
         // an older copy of the same relay, it would therefore keep the events that the source has deleted since.
-        if saved.is_none()
+        if saved_position.is_none()
             && target.store.stats().await?.events > 0
             && copy.transfer.has_same_key().await? == Some(true)
         {
@@ -188,11 +180,11 @@ impl StoreCopy {
         }
         copy.check().await?;
 
-        // The checks have passed, so a first run records where it begins in both logs.
-        if saved.is_none() {
-            target.save_blob(&first_blob, &target_end.offset()).await?;
+        // The checks have passed, so a first copy records where it begins in both logs.
+        if saved_position.is_none() {
+            target.save_blob(&first_offset_blob, &target_end.offset()).await?;
             copy.transfer.first_offset = target_end.offset();
-            // `false` says that this position is not the end of the log.
+
             copy.save(start, false).await?;
         }
 
@@ -204,11 +196,11 @@ impl StoreCopy {
         Ok(copy)
     }
 
-    /// Records the position at which the next run continues. `is_end` is true if the whole log is copied.
+    /// Records the position at which the next copy continues. `is_end` is true if the whole log is copied.
     async fn save(&mut self, position: LogPosition, is_end: bool) -> Result {
         let Transfer { source, target, .. } = &self.transfer;
         if let Some(blob) = &self.offset_blob {
-            // Each temporary copy of a backup skips a range of unused offsets (DB-23), so the next run's log ends at a
+            // Each temporary copy of a backup skips a range of unused offsets (DB-23), so the next one's log ends at a
             // different offset. `i64::MAX` stands for the end, and `begin` lowers it to the actual end.
             let offset = if is_end { i64::MAX } else { position.offset() };
             return Ok(target.save_blob(blob, &offset).await?);
@@ -337,7 +329,7 @@ impl StoreCopy {
         for outcome in self.transfer.target.store.insert_batch(events).await {
             match outcome {
                 Outcome::Stored => self.copied += 1,
-                // An earlier run has copied the event, or it has just expired.
+                // An earlier copy has brought the event, or it has just expired.
                 Outcome::Duplicate | Outcome::Ephemeral | Outcome::Rejected(Rejection::Expired) => {}
                 Outcome::Replaced | Outcome::Rejected(_) => self.refused += 1,
                 Outcome::Failed(reason) => return Err(CopyError::NotStored(reason)),

@@ -1,24 +1,11 @@
 //! Carries the relay's members, roles and permissions over into a restored store (RELAY-163).
 //!
-//! A *grant* is a change of the settings that makes a member, creates a role or gives a permission. Two
-//! stores take part:
+//! A *grant* is a change of the settings that makes a member, creates a role or gives a permission. The *source* is
+//! [`Restore::previous`], and the *target* is [`Restore::node`].
 //!
-//! - The *source* (`Restore::previous`) is the store that a restore replaces, or the copy that a merge reads.
-//! - The *target* (`Restore::node`) is the restored store, or the one that receives the merge.
-//!
-//! Their records of settings are equal up to some point, such as the time of the backup. The *later* grants
-//! are those among the source's records after that point (`Restore::later`). They are always reported, but repeated in
-//! the target only if the operator asks for that with `--with-grants` (`Restore::takes_grants`). A grant is never
-//! repeated if the target has withdrawn it since that point, or if its holder is banned or has vanished.
-//!
-//! A *merge* adds the events of another copy to a store. A key has *vanished* if it has asked the relay to forget it
-//! (NIP-62).
-//!
-//! A change sets the value of one *entry*, or clears it with `None`. Its *subject* says what the entry is:
-//!
-//! - `Author`: a public key. Allowing the key makes it a member, and denying it bans it.
-//! - `Role`: the name of a role.
-//! - `Right`: a permission, written as `HOLDER RIGHT`. It gives a role or a management method to a key or a role.
+//! Their records are equal up to some point, such as the time of the backup. The source's later grants are always
+//! reported, but repeated in the target only with `--with-grants`. A grant is never repeated if the target has
+//! withdrawn it since that point, or if its holder is banned or has vanished.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +13,7 @@ use esker_nostr::PublicKey;
 
 use super::settings::later_records;
 use crate::{
-    node::{Restore, TOGETHER},
+    node::{CHANGES_PER_ACTION, Restore},
     services::ServiceError,
     settings::{Change, Record, Settings, Subject, Value, key_of},
 };
@@ -43,8 +30,8 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ServiceError> {
     let grants = select_grants(restore, &target_only_records);
 
     if restore.takes_grants {
-        // Each chunk is stored as one action, which operators can undo in one step. `TOGETHER` limits its size.
-        for part in grants.chunks(TOGETHER) {
+        // Each chunk is stored as one action, which operators can undo in one step.
+        for part in grants.chunks(CHANGES_PER_ACTION) {
             restore.node.store_action(part.concat()).await?;
         }
     }
@@ -70,25 +57,22 @@ fn select_grants(restore: &Restore, target_only_records: &[Record]) -> Vec<Vec<R
             continue;
         }
 
-        // A permission also counts as withdrawn if its holder or its role is. `shuts_out` is true if the key that the
-        // grant is for is banned or has vanished.
+        // A permission also counts as withdrawn if its holder or its role is.
         let key = key_of(change.subject, &change.entry);
         let is_withdrawn = withdrawn.contains(change.entry.as_str())
             || change.entry.split(' ').any(|part| withdrawn.contains(part))
             || key.is_some_and(|key| restore.shuts_out(&key, *at));
         if is_withdrawn {
-            // Counts the grant as refused in the report.
             restore.refuse_grant();
             continue;
         }
 
         let mut records = vec![record.clone()];
         if let Some(key) = key {
-            // Lists the key in the report. `None` says that the grant is for the relay, and not for a room.
             restore.note_grant(key, None);
             // A membership keeps the expiry time that it has in the source.
             if change.subject == Subject::Author
-                && let Some(end) = source.stored.terms.until(&key)
+                && let Some(end) = source.stored.membership_ends.until(&key)
             {
                 records.push(Record::until(&key, end));
             }
@@ -132,6 +116,6 @@ fn is_new_grant(source: &Settings, target: &Settings, change: &Change) -> bool {
 /// Returns `true` if the source has extended a membership since the target last decided about it: the membership
 /// expires later in the source, and the key's latest grant (`privileged_at`) is newer there.
 fn is_renewed(source: &Settings, target: &Settings, key: &PublicKey) -> bool {
-    let end = |settings: &Settings| settings.stored.terms.until(key).unwrap_or(i64::MAX);
+    let end = |settings: &Settings| settings.stored.membership_ends.until(key).unwrap_or(i64::MAX);
     end(source) > end(target) && source.stored.privileged_at(key) > target.stored.privileged_at(key)
 }

@@ -3,8 +3,7 @@
 //! A store decides about a request when it arrives, by the URLs that it knows then. The relay may have gained
 //! a URL since, or the request may have come from a command without the relay's configuration.
 //!
-//! A *request to vanish* (NIP-62) asks the relays that it names to delete all events of its author. It is *in
-//! force*, or *honoured*, once the store has acted on it.
+//! A request is *in force*, or *honoured*, once the store has acted on it.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -66,7 +65,6 @@ async fn ignored(node: &Node) -> Result<Vec<Arc<Event>>, esker_events_api::Error
     let in_force: HashSet<_> = quarantine.honoured_requests().await?.into_iter().collect();
 
     // A request for all relays does not depend on the URLs, so storing it again would change nothing.
-    // `honours` tests only whether the request names one of `urls`. An `offset` is a position in the change log.
     requests.retain(|(offset, request)| {
         !in_force.contains(offset) && !vanish::names_all_relays(request) && vanish::honours(request, &urls)
     });
@@ -76,7 +74,6 @@ async fn ignored(node: &Node) -> Result<Vec<Arc<Event>>, esker_events_api::Error
 /// Removes a request and stores it again in one commit, so that it has every effect of a new one. Returns
 /// `false` if the store no longer has or takes the request.
 async fn store_again(node: &Node, request: Arc<Event>) -> Result<bool, TurnError> {
-    // A turn is an exclusive write transaction on both stores. A short one soon ends if this process goes silent.
     let mut turn = node.begin_short().await?;
     if turn.delete([request.id()]).await? == 0 {
         return Ok(false);

@@ -1,6 +1,4 @@
 //! Copies the quarantine, so that its events can still come back in the copy (RELAY-35).
-//!
-//! The *quarantine* holds the events of bans and doubtful removals outside the store for a limited time.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -15,9 +13,8 @@ use esker_events_api::{
 /// Makes the target's cases equal to the source's. Returns `false` if some events are damaged, and were left
 /// out.
 ///
-/// A *case* holds the events of one ban or removal. Each ban or removal is a numbered record in the log of the
-/// relay's settings, and its case has the same number. The logs of the two stores are equal only up to the number
-/// `equal_to`, so later cases are not copied.
+/// A case has the number of its record, and the records of the two stores are equal only up to `equal_to`. So later
+/// cases are not copied.
 pub(super) async fn copy(
     source: &dyn Quarantine,
     target: &dyn Quarantine,
@@ -51,7 +48,7 @@ pub(super) async fn copy_case(
     after = 0;
     while let page @ [.., last] = &*source.read(case, after, PageLimits::default()).await? {
         after = last.cursor;
-        // Copy the events that the target lacks. `Held::event` returns `None` for a damaged event.
+        // Copy the events that the target lacks.
         let missing = page.iter().filter(|held| !only_in_target.remove(&held.id));
         let missing = missing
             .map(Held::event)

@@ -1,16 +1,7 @@
 //! Repeats the operators' restrictions that a restore must not undo (RELAY-104).
 //!
-//! A restore replaces the *previous* store by an older backup. The *later* changes are those that operators
-//! made after that backup. A later change is repeated if it permits less than the *restored* store does, as a
-//! ban or a revoked role does. The others are reported as lost, and `grants.rs` can repeat some of them.
-//!
-//! The settings are a log of `Record`s. A *change* sets or removes the value of one *entry* of a `Subject`. For
-//! example, a ban sets the entry for a public key of `Subject::Author` to `Denied`, and a membership sets it to
-//! `Allowed`. A *role* is a named group of operators. A *right* gives a role or a management method to a holder,
-//! which is a key or a role. Its entry is both names with a space between them, as in `moderator banpubkey`.
-//!
-//! `restore.node` is the restored store, and `restore.later` has the later records. `Restore::keep` and
-//! `Restore::lose` only count changes for the report.
+//! A change that operators made after the backup is repeated if it permits less than the restored store does, as a ban
+//! or a revoked role does. The others are reported as lost, and `grants.rs` can repeat some of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +9,7 @@ use esker_nostr::PublicKey;
 
 use super::grants::can_grant;
 use crate::{
-    node::{ChangeError, Restore, TOGETHER},
+    node::{CHANGES_PER_ACTION, ChangeError, Restore},
     settings::{ALL, Change, MemberRecord, READERS, Record, Subject, Value, WRITERS, key_of},
 };
 
@@ -71,16 +62,15 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ChangeError> {
         }
     }
 
-    // Step 2: compare each of these entries in the two stores. `records` collects what to add to the restored store.
+    // Step 2: compare each of these entries in the two stores.
     let mut records = Vec::new();
     for ((subject, entry), (by, at)) in latest {
-        // `value` is the entry's value in the previous store, and `own` is its value in the restored store.
-        let [value, own] = [&previous, &restored].map(|settings| settings.stored.get(subject, entry));
+        let value = previous.stored.get(subject, entry);
+        let restored_value = restored.stored.get(subject, entry);
         // The relay's name, description and icon neither permit nor restrict anything.
         let is_description = subject == Subject::Relay && ![WRITERS, READERS].contains(&entry);
-        // `wanted < present` means that the previous store permits less than the restored store.
-        let wanted = openness(subject, value);
-        let present = openness(subject, own);
+        let previous_openness = openness(subject, value);
+        let restored_openness = openness(subject, restored_value);
         // A key that has asked to vanish (NIP-62) must not get a new record that names it.
         let is_forgotten = key_of(subject, entry).is_some_and(|key| restore.has_vanished(&key, at));
 
@@ -88,23 +78,31 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ChangeError> {
             // A purge permanently deletes the events that an earlier ban or removal has quarantined. It names that
             // change by number, and the number may belong to another change in the restored store. So it is not
             // repeated.
-            Subject::Quarantine if value != own => restore.lose("purges", 1),
+            Subject::Quarantine if value != restored_value => restore.count_lost("purges", 1),
             // A membership, role or right was given and withdrawn after the backup, so neither store has it. The
             // withdrawal is still recorded. Otherwise, merging a backup from between those two changes
             // (`esker restore --merge`) could give it again.
-            _ if value.is_none() && own.is_none() && can_grant(subject) && !is_forgotten => {
+            _ if value.is_none() && restored_value.is_none() && can_grant(subject) && !is_forgotten => {
                 let change = Change::new(subject, entry, None);
                 records.push(Record::Change { change, by, at });
             }
-            _ if value == own => {}
+            _ if value == restored_value => {}
             // The next three arms are changes that do not restrict. They are only reported.
-            _ if is_description || wanted == present => restore.lose("other changes of the settings", 1),
-            _ if wanted > present && matches!(own, Some(Value::Denied(_))) => restore.lose("lifted bans", 1),
-            _ if wanted > present => restore.lose("new members, roles and permissions", 1),
+            _ if is_description || previous_openness == restored_openness => {
+                restore.count_lost("other changes of the settings", 1);
+            }
+            _ if previous_openness > restored_openness
+                && matches!(restored_value, Some(Value::Denied(_))) =>
+            {
+                restore.count_lost("lifted bans", 1);
+            }
+            _ if previous_openness > restored_openness => {
+                restore.count_lost("new members, roles and permissions", 1);
+            }
             // The previous store permits less, so the change is repeated.
             _ => {
                 let change = Change::new(subject, entry, value.cloned());
-                restore.keep(
+                restore.count_kept(
                     if change.denies() {
                         "bans"
                     } else {
@@ -119,22 +117,25 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ChangeError> {
 
     // Step 3: a membership that ends earlier in the previous store is a restriction too.
     for key in timed.iter().filter(|key| restored.is_member(key)) {
-        if let Some(end) = previous.stored.terms.until(key)
-            && restored.stored.terms.until(key).is_none_or(|own| end < own)
+        if let Some(end) = previous.stored.membership_ends.until(key)
+            && restored
+                .stored
+                .membership_ends
+                .until(key)
+                .is_none_or(|own| end < own)
         {
-            restore.keep("shortened memberships", 1);
+            restore.count_kept("shortened memberships", 1);
             records.push(Record::until(key, end));
         }
     }
 
-    // Step 4: store the records. Each chunk becomes one action, which operators can undo as a whole. `TOGETHER` is the
-    // most changes that an action may have.
-    for part in records.chunks(TOGETHER) {
+    // Step 4: store the records. Each chunk becomes one action, which operators can undo as a whole.
+    for part in records.chunks(CHANGES_PER_ACTION) {
         restore.node.store_action(part.to_vec()).await?;
     }
 
     // A damaged record of the previous store may have been a restriction, so the report mentions it.
-    restore.lose_to_damage(
+    restore.count_damaged(
         "unreadable changes of the settings",
         previous.stored.unreadable.size(),
     );

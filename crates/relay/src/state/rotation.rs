@@ -4,13 +4,8 @@
 //! last. [`retire_keys`] then removes the events of the former key. The records of rooms are therefore
 //! complete under the stored key at every moment.
 //!
-//! The relay signs two sorts of events. Its *lists* of members and rooms follow from its state, and are simply
-//! built again. The others, such as the records of rooms (NIP-29 groups), are the state itself, so each must be
-//! signed again.
-//!
-//! A *node* is one process of the relay, and the *console* is the operators' web interface. The relay's stored state is
-//! divided into *parts*, such as the members and the rooms, each of which can check and repair itself. Nodes learn of a
-//! rotation from a `Record` in the settings stream, the log of all changes to the settings.
+//! The relay's lists follow from its state, and are simply built again. Its other events, such as the records of rooms,
+//! are the state itself, so each must be signed again.
 
 use std::sync::Arc;
 
@@ -76,13 +71,13 @@ pub(crate) async fn adopt_key(node: &Node, secret: Vec<u8>) -> Result<(), Servic
             .flat_map(Event::from_canonical)
             .map(sign)
             .collect();
-        // Hooks turn new events into jobs. The announcement tells them that these events are not new.
-        node.announce(&events.iter().map(|event| event.id()).collect::<Vec<_>>())
+        // The announcement tells the hooks that these events are not new.
+        node.announce_restoring(&events.iter().map(|event| event.id()).collect::<Vec<_>>())
             .await?;
         Refused::check(&node.store.insert_batch(events).await)?;
     }
     // An empty list marks the end of the announced events.
-    node.announce(&[]).await?;
+    node.announce_restoring(&[]).await?;
 
     Ok(replace_secret(&node.coordination, RELAY_KEY, secret).await?)
 }
@@ -115,7 +110,7 @@ pub(crate) async fn retire_keys(node: &Node) -> Result<(), ServiceError> {
         .await?;
     }
 
-    // `true` asks each part to repair what its check finds. That signs the lists with the new key.
+    // The repair signs the lists with the new key.
     for part in &node.extensions.parts {
         part.check(node, true).await?;
     }

@@ -1,15 +1,8 @@
 //! The stream of settings and the quarantine, as a part of the relay's state (RELAY-100 to 103).
 //!
-//! The changes that operators make at run time, such as bans, are appended to a durable stream as *records*. This file
-//! checks and repairs that stream, copies it to another store, and compares it with a restored backup. It implements
-//! `Part`, the trait for the stored state of one feature. A `Node` is the relay's handle on one store.
-//!
-//! Each record is *sealed*: it is stored with a checksum and a second copy. Records have the same numbers in every copy
-//! of a store, so two stores are compared record by record.
-//!
-//! The *quarantine* holds the events of bans and doubtful removals, so that they can be restored. A *case* is the
-//! events of one such change, and has the number of its record. That is why the quarantine is copied together with the
-//! records.
+//! This file checks and repairs the stream, copies it to another store, and compares it with a restored backup. Records
+//! have the same numbers in every copy of a store, so two stores are compared record by record. A case has the number
+//! of its record, so the quarantine is copied together with the records.
 
 use std::collections::VecDeque;
 
@@ -19,7 +12,7 @@ use esker_db_api::BoxFuture;
 use crate::{
     error::Error,
     node::{
-        Copier, Item, Node, Part, Problem, Restore, SETTINGS_STREAM, Transfer, Vanished, Work,
+        Copier, Item, Node, Part, PartFuture, Problem, Restore, SETTINGS_STREAM, Transfer, Vanished,
         ends_membership,
         journal::{self, Condition, JournalCursor, JournalEntry},
     },
@@ -27,10 +20,8 @@ use crate::{
     settings::Record,
 };
 
-/// The error for a stream that has lost records while it was being read.
-const LOST: &str = "the store has lost changes to the settings meanwhile; run the command again";
+const RECORDS_LOST: &str = "the store has lost changes to the settings meanwhile; run the command again";
 
-/// The `Part` for the stream of settings. Its data is in the store, so it has no fields.
 pub(crate) struct SettingsStream;
 
 impl Part for SettingsStream {
@@ -51,9 +42,7 @@ impl Part for SettingsStream {
         })
     }
 
-    /// Finds the damaged records, and repairs them if `repair` is set. A problem `is_derived` if the faulty data can be
-    /// rebuilt from other data.
-    fn check<'n>(&'n self, node: &'n Node, repair: bool) -> Work<'n, Vec<Problem>> {
+    fn check<'n>(&'n self, node: &'n Node, repair: bool) -> PartFuture<'n, Vec<Problem>> {
         Box::pin(async move {
             // A damaged record is written again from its second copy.
             let damaged = reseal(node, Condition::Damaged, repair).await?;
@@ -94,27 +83,23 @@ impl Part for SettingsStream {
         !node.settings().stored.unreadable.is_empty()
     }
 
-    /// After a restore, applies the bans and other restrictions that were made since the backup.
-    fn carry_over<'n>(&'n self, restore: &'n Restore) -> Work<'n> {
+    fn carry_over<'n>(&'n self, restore: &'n Restore) -> PartFuture<'n> {
         Box::pin(async move { Ok(super::restrictions::carry_over(restore).await?) })
     }
 
-    /// After a restore or a merge, reports the members and roles that only the other store has. It grants them again if
-    /// the operator has asked for that.
-    fn carry_grants<'n>(&'n self, restore: &'n Restore) -> Work<'n> {
+    fn carry_grants<'n>(&'n self, restore: &'n Restore) -> PartFuture<'n> {
         Box::pin(super::grants::carry_over(restore))
     }
 
-    /// Ends the memberships of keys that have asked to vanish (NIP-62), by storing a record for each. `vanished` has
-    /// each key with the time of its request.
-    fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> Work<'n> {
+    /// Ends the memberships of vanished keys, by storing a record for each.
+    fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> PartFuture<'n> {
         Box::pin(async move {
             node.read_changes().await?;
             let settings = node.snapshot();
             let now = node.clock.now();
 
-            // A request does not end a membership that began after it. `privileged_at` is the time at which the key was
-            // last allowed or granted something. A key that the settings do not mention needs no record.
+            // A request does not end a membership that began after it. A key that the settings do not mention needs no
+            // record.
             let is_meant = |(key, at): &(&_, &i64)| {
                 let joined = settings.stored.privileged_at(key);
                 joined.is_none_or(|joined| ends_membership(**at, joined, now))
@@ -156,7 +141,7 @@ async fn reseal(node: &Node, condition: Condition, writes: bool) -> Result<Vec<i
     let mut cursor = JournalCursor::default();
     let mut numbers = Vec::new();
     loop {
-        let mut page = cursor.next_page(&node.stream).await?.ok_or(LOST)?;
+        let mut page = cursor.next_page(&node.stream).await?.ok_or(RECORDS_LOST)?;
         if page.is_empty() {
             return Ok(numbers);
         }
@@ -188,7 +173,7 @@ impl RecordReader {
     /// Reads until `ahead` has a record. Returns `false` at the end of the stream.
     async fn fill(&mut self, node: &Node) -> Result<bool, ServiceError> {
         while self.ahead.is_empty() {
-            let page = self.cursor.next_page(&node.stream).await?.ok_or(LOST)?;
+            let page = self.cursor.next_page(&node.stream).await?.ok_or(RECORDS_LOST)?;
             if page.is_empty() {
                 return Ok(false);
             }
@@ -220,21 +205,19 @@ pub(super) async fn later_records(previous: &Node, restored: &Node) -> Result<Ve
     Ok(later)
 }
 
-/// Appends the source's records to the destination (`target`), as long as the destination has no records of its own.
-/// The two readers advance together.
+/// Appends the source's records to the destination, as long as that has no records of its own. The two readers advance
+/// together.
 #[derive(Default)]
 struct SettingsCopier {
     source: RecordReader,
     target: RecordReader,
-    /// The number of the last record that both stores have.
-    equal_to: i64,
+    last_common_number: i64,
     /// True once the destination has a record that the source lacks.
     has_diverged: bool,
 }
 
 impl Copier for SettingsCopier {
-    /// Refuses to copy from a source that has an unreadable record.
-    fn check<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
+    fn check<'t>(&'t mut self, transfer: &'t Transfer) -> PartFuture<'t> {
         Box::pin(async move {
             transfer.source.read_changes().await?;
             match transfer.source.settings().stored.unreadable.first() {
@@ -247,8 +230,7 @@ impl Copier for SettingsCopier {
         })
     }
 
-    /// Copies the new records. A copy of a store calls this before each page of Nostr events.
-    fn before_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
+    fn before_events<'t>(&'t mut self, transfer: &'t Transfer) -> PartFuture<'t> {
         Box::pin(async move {
             while !self.has_diverged && self.source.fill(&transfer.source).await? {
                 // If the destination has no further record, the source's next ones are appended. The loop
@@ -262,18 +244,15 @@ impl Copier for SettingsCopier {
                     continue;
                 }
 
-                // Compare the next record of each store, by its number and the hash of its JSON (`id`).
                 let identity = |entry: JournalEntry| (entry.number, entry.id());
                 let own = self.source.ahead.pop_front().map(identity);
                 self.has_diverged = own != self.target.ahead.pop_front().map(identity);
-                // If the two records are equal, the common prefix grows. Otherwise the copy stops, and reports
-                // why.
                 match own.filter(|_| !self.has_diverged) {
-                    Some((number, _)) => self.equal_to = number,
+                    Some((number, _)) => self.last_common_number = number,
                     None => transfer.omit(format!(
                         "some bans and other settings were not copied because a relay has changed the settings in the destination \
                          store; `esker changes` lists them from number {} on. Make them there, or copy to a new store",
-                        self.equal_to + 1
+                        self.last_common_number + 1
                     )),
                 }
             }
@@ -281,9 +260,8 @@ impl Copier for SettingsCopier {
         })
     }
 
-    /// Runs once the Nostr events are copied. It copies the last records, and then the quarantine's cases up to
-    /// `equal_to`. `quarantine::copy` returns `false` if it has left out damaged events.
-    fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
+    /// Copies the last records, and then the cases that both stores know.
+    fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> PartFuture<'t> {
         Box::pin(async move {
             self.before_events(transfer).await?;
             if let Some((source, target)) = transfer
@@ -291,7 +269,7 @@ impl Copier for SettingsCopier {
                 .store
                 .quarantine()
                 .zip(transfer.target.store.quarantine())
-                && !super::quarantine::copy(source, target, self.equal_to).await?
+                && !super::quarantine::copy(source, target, self.last_common_number).await?
             {
                 transfer.omit("damaged events in the quarantine were left out; run `esker check`");
             }

@@ -1,12 +1,8 @@
 //! Lets every part of the state forget the keys that have asked to vanish (RELAY-102).
 //!
-//! A request to vanish (NIP-62) asks the relay to delete everything about its author. The store itself deletes the
-//! author's events. The rest is in the *parts* of the relay's state, such as the settings and the rooms, which hold
-//! memberships and roles.
-//!
-//! The *leader*, one of the relay processes that share the store, calls `Part::forget` on each part. It then saves the
-//! last handled request's *offset*, its position in the store's change log, in a *blob*, a named value in the store.
-//! Forgetting a key twice is harmless, so a new leader continues at that offset.
+//! The store itself deletes the author's events. For the rest, such as memberships and roles, the leader calls
+//! [`Part::forget`] on each part. It then saves the offset of the last handled request. Forgetting a key twice is
+//! harmless, so a new leader continues at that offset.
 
 use std::{mem::take, sync::Arc};
 
@@ -20,7 +16,7 @@ use tokio::{
 };
 
 use crate::{
-    node::{Copier, Item, Node, Part, Transfer, Work},
+    node::{Copier, Item, Node, Part, PartFuture, Transfer},
     services::{Service, ServiceError},
 };
 
@@ -31,7 +27,6 @@ const PROGRESS: &str = "relay.vanished";
 /// takes a bounded share of the time.
 const REST_FACTOR: u32 = 4;
 
-/// Makes the blob `PROGRESS` a part of the relay's state, so that a copy of the store to another database includes it.
 pub(crate) struct VanishProgress;
 
 impl Part for VanishProgress {
@@ -47,7 +42,7 @@ impl Part for VanishProgress {
 impl Copier for VanishProgress {
     /// Runs once the events are copied. It puts the source's requests in force in the target too, and translates the
     /// saved offset, because offsets differ between stores.
-    fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
+    fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> PartFuture<'t> {
         Box::pin(async move {
             super::vanish_requests::carry_over(&transfer.source, &transfer.target).await?;
             if let Some(offset) = transfer.source.blob(PROGRESS).await? {
@@ -64,9 +59,8 @@ impl Copier for VanishProgress {
 /// Requests to vanish, with their offsets.
 type Requests = Vec<(i64, Arc<Event>)>;
 
-/// The background task that runs `run` on the leader.
 pub(super) fn service() -> Service {
-    Service::on_leader("requests to vanish", run)
+    Service::on_leader("requests to vanish", forget_vanished)
 }
 
 /// The requests that were committed since the leader last took them.
@@ -77,7 +71,7 @@ struct NewRequests {
 }
 
 /// Handles the stored requests after the saved offset, and then each new request as it is committed.
-async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
+async fn forget_vanished(node: Arc<Node>) -> Result<(), ServiceError> {
     // Observing begins before the first read, so that no request falls between the two.
     let waiting = Arc::new(NewRequests::default());
     let heard = Arc::clone(&waiting);

@@ -3,10 +3,8 @@
 //! A store honours a request that names its relay's URL. A command may not know that URL, or the URL may have
 //! changed, so the decision is taken from the store that the request comes from.
 //!
-//! A request to vanish (NIP-62) deletes its author's events up to its own date. A store lists the requests that
-//! are in force by their offsets in its change log, through its `Quarantine` interface. Offsets differ between
-//! stores, so requests are matched by id. `Vanished` maps each author to the date of their newest request.
-//! `stored_after(node, 0)` returns all requests to vanish that a node's store has, with their offsets.
+//! A store lists the requests that are in force by their offsets. Offsets differ between stores, so requests are
+//! matched by id.
 
 use std::collections::HashSet;
 
@@ -38,7 +36,7 @@ pub(super) async fn carry_over(source: &Node, target: &Node) -> Result<Vanished,
 
     for (offset, request) in stored_after(target, 0).await? {
         if wanted.contains(&request.id()) && !in_target.contains(&offset) {
-            // The events are deleted first, so that the next run finishes an interrupted one.
+            // The events are deleted first, so that the next call finishes an interrupted one.
             delete_covered(target, &request).await?;
             to.honour_request(offset, request.pubkey(), request.created_at())
                 .await?;
@@ -69,8 +67,7 @@ pub(super) async fn authors(node: &Node) -> Result<Vanished, Error> {
 
 /// Deletes the events that a request to vanish covers (STORE-D07).
 ///
-/// Those are the events up to the request's date that its author *owns*: the gift wraps addressed to the
-/// author, and the author's other events. The request itself stays.
+/// Those are the events up to the request's date that its author owns. The request itself stays.
 async fn delete_covered(node: &Node, request: &Event) -> Result<(), Error> {
     let owner = request.pubkey();
     let earlier = Filter {

@@ -10,7 +10,7 @@ use esker_events_api::{
 use esker_nostr::{Canonical, EventFields as _, Filter};
 
 use super::quarantine::copy_case;
-use crate::node::{Copier, Item, Node, Part, Restore, Transfer, Work};
+use crate::node::{Copier, Item, Node, Part, PartFuture, Restore, Transfer};
 
 pub(crate) struct OldVersions;
 
@@ -23,17 +23,17 @@ impl Part for OldVersions {
         Some(Box::new(Self))
     }
 
-    fn merge<'n>(&'n self, restore: &'n Restore, _is_same_relay: bool) -> Work<'n> {
+    fn merge<'n>(&'n self, restore: &'n Restore, _is_same_relay: bool) -> PartFuture<'n> {
         Box::pin(async {
             let left_out = add(&restore.previous, &restore.node).await?;
-            restore.lose("old versions of profiles and lists", left_out);
+            restore.count_lost("old versions of profiles and lists", left_out);
             Ok(())
         })
     }
 }
 
 impl Copier for OldVersions {
-    fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
+    fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> PartFuture<'t> {
         Box::pin(async move {
             let Transfer { source, target, .. } = transfer;
             // The store of another relay keeps its own versions, and may have requests that the source lacks.
@@ -70,7 +70,7 @@ async fn add(source: &Node, target: &Node) -> Result<usize, Error> {
             };
             if [source, target]
                 .iter()
-                .any(|node| node.settings().hides(&old).is_some())
+                .any(|node| node.settings().ban_hiding(&old).is_some())
             {
                 continue;
             }

@@ -1,7 +1,4 @@
 //! A TLS certificate with its key, ready for handshakes.
-//!
-//! An *authority* is a certificate authority. Before it issues a certificate over ACME, it sets a *challenge*, which
-//! the relay answers in a special handshake to prove that it controls the host.
 
 use std::sync::Arc;
 
@@ -93,10 +90,12 @@ impl Certificate {
 }
 
 /// Returns the settings for the handshake that proves to an authority that this relay controls a host (TLS-ALPN-01).
-pub(super) fn for_challenge(host: &str, answer: &str) -> Result<Arc<ServerConfig>, ServiceError> {
+pub(super) fn for_challenge(host: &str, key_authorization: &str) -> Result<Arc<ServerConfig>, ServiceError> {
     let key = KeyPair::generate()?;
     let mut parameters = CertificateParams::new([host.to_owned()])?;
-    parameters.custom_extensions = vec![CustomExtension::new_acme_identifier(&Sha256::digest(answer))];
+    parameters.custom_extensions = vec![CustomExtension::new_acme_identifier(&Sha256::digest(
+        key_authorization,
+    ))];
     let certificate = parameters.self_signed(&key)?.der().clone();
 
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());

@@ -1,7 +1,4 @@
 //! The causes of a failed order, and the remedy for each (RELAY-192).
-//!
-//! An *order* asks a certificate *authority* for a certificate, over ACME (RFC 8555). The authority first sends
-//! a *challenge*, whose answer proves that the relay controls its host.
 
 use std::time::{Duration, Instant};
 

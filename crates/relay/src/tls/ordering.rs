@@ -1,15 +1,8 @@
 //! The leader's attempts to get a certificate: when they begin, and how they retry (RELAY-132, 133, 189, 191).
 //!
-//! An *attempt* tries to get one certificate. It may place several *orders* at the authority, and resumes each
-//! after brief failures. `protocol.rs` has the steps of one order. All progress is stored, so a new leader
-//! continues where the last one stopped.
-//!
-//! The *leader* is the one node that orders for all that share a store. The *authority* issues certificates
-//! over ACME. It first checks that the relay controls its host, with a *challenge* of the type TLS-ALPN-01 or
-//! HTTP-01. The *entry* is the stored progress, and also computes when the next attempt is due. That time covers the
-//! renewal, the back-off after a failure, and the authority's rate limits.
-//!
-//! A parameter named `present` is the stored certificate that the new one will replace, if there is one.
+//! [`keep_valid`] reloads the stored [`CertificateEntry`] in a loop, and takes the [`NextStep`] that follows from it.
+//! An attempt may place several orders, and resumes each after brief failures. `protocol.rs` has the steps of one
+//! order. All progress is stored, so a new leader continues where the last one stopped.
 
 mod protocol;
 mod transport;
@@ -34,15 +27,13 @@ use crate::{node::Node, services::ServiceError, text::duration};
 /// answers.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The shortest pause between two requests for the *renewal window*: the time in which the authority would like the
-/// certificate to be renewed (RFC 9773).
-const ASK_SOONEST: Duration = Duration::from_mins(1);
+/// The pauses between two requests for the *renewal window*: the time in which the authority would like the certificate
+/// to be renewed (RFC 9773).
+const WINDOW_PAUSE_MIN: Duration = Duration::from_mins(1);
 
-/// The longest such pause.
-const ASK_LATEST: Duration = Duration::from_hours(6);
+const WINDOW_PAUSE_MAX: Duration = Duration::from_hours(6);
 
-/// The pause after such a request has met an outage.
-const ASK_AFTER_OUTAGE: Duration = Duration::from_mins(10);
+const WINDOW_PAUSE_AFTER_OUTAGE: Duration = Duration::from_mins(10);
 
 /// How often the leader looks for an operator's request to retry, after a failure.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -54,18 +45,61 @@ const CLOCK_GRACE: Duration = Duration::from_mins(10);
 /// The leader's state while it orders the certificates of one relay.
 struct OrderClient {
     node: Arc<Node>,
-    /// Holds the certificate that the relay serves in TLS handshakes.
     identity: Arc<Identity>,
     authority: Authority,
     client: HttpClient,
-    /// The name under which the entry is stored, made of the authority and the host.
-    key: String,
+    entry_name: String,
     /// The shared state, as it was last loaded or changed.
     entry: CertificateEntry,
 }
 
+/// What the leader does next. The first variant that applies wins.
+enum NextStep<'c> {
+    /// An attempt is due.
+    Attempt,
+    /// The entry was saved in this clock's future, and [`CLOCK_GRACE`] is not over.
+    AwaitClock,
+    /// The clock was set back for good, so the entry's times move back too.
+    FollowClock,
+    /// An attempt has ended without a result, which becomes its error.
+    NoteInterruption,
+    /// An attempt has failed, and an operator may ask for an early retry.
+    AwaitRetry,
+    /// It is time to ask the authority whether the renewal of this certificate should move.
+    AskForWindow(&'c Certificate),
+    /// Nothing is due before the entry is reloaded.
+    Sleep(Duration),
+}
+
+impl<'c> NextStep<'c> {
+    fn of(
+        entry: &CertificateEntry,
+        now: i64,
+        leading_since: Instant,
+        current: Option<&'c Certificate>,
+        ask_for_window_at: Instant,
+    ) -> Self {
+        let due_in_secs = entry.due_at() - now;
+        if due_in_secs <= 0 {
+            Self::Attempt
+        } else if entry.is_ahead_of(now) && leading_since.elapsed() < CLOCK_GRACE {
+            Self::AwaitClock
+        } else if entry.is_ahead_of(now) {
+            Self::FollowClock
+        } else if entry.is_interrupted() {
+            Self::NoteInterruption
+        } else if entry.is_ordering() {
+            Self::AwaitRetry
+        } else if let Some(current) = current.filter(|_| ask_for_window_at <= Instant::now()) {
+            Self::AskForWindow(current)
+        } else {
+            Self::Sleep(Duration::from_secs(due_in_secs.min(RECHECK_SECS).unsigned_abs()))
+        }
+    }
+}
+
 /// Keeps the certificate valid for as long as this node is the leader. It returns only with an error.
-pub(super) async fn run(
+pub(super) async fn keep_valid(
     node: Arc<Node>,
     identity: Arc<Identity>,
     authority: Authority,
@@ -75,59 +109,61 @@ pub(super) async fn run(
         ..RetryPolicy::default()
     };
     let mut orders = OrderClient {
-        key: identity.key(&authority),
+        entry_name: identity.entry_name(&authority),
         client: HttpClient::new(authority.connector.clone(), policy),
         entry: CertificateEntry::default(),
         node,
         identity,
         authority,
     };
-    let started = Instant::now();
-    // The time of the next request for the authority's renewal window.
-    let mut ask_at = started;
+    let leading_since = Instant::now();
+    let mut ask_for_window_at = leading_since;
 
     loop {
-        orders.entry = CertificateEntry::load(&orders.node, &orders.key).await?;
-        let present = orders
+        orders.entry = CertificateEntry::load(&orders.node, &orders.entry_name).await?;
+        let current = orders
             .entry
             .pem
             .as_deref()
             .and_then(|pem| Certificate::parse(pem).ok());
         // Without a readable certificate, the renewal is due at once.
-        if present.is_none() {
+        if current.is_none() {
             orders.entry.forget_certificate();
         }
 
         let now = orders.node.clock.now();
-        let left = orders.entry.due_at() - now;
-        // `left` is the number of seconds until the next attempt is due.
-        if left <= 0 {
-            Box::pin(orders.attempt(present.as_ref())).await?;
-            ask_at = Instant::now();
-        } else if orders.entry.is_ahead_of(now) && started.elapsed() < CLOCK_GRACE {
-            // The entry was saved in this clock's future. Wait for the clock to be corrected.
-            sleep(POLL_INTERVAL).await;
-        } else if orders.entry.follow_clock(now) || orders.entry.note_interruption() {
-            // The entry's times were moved back with the clock, or an interrupted attempt was noted as its
-            // error.
-            orders.save().await?;
-        } else if orders.entry.is_ordering() {
-            // An attempt has failed. Poll, because an operator may ask for an early retry.
-            sleep(POLL_INTERVAL).await;
-        } else if let Some(present) = present.filter(|_| ask_at <= Instant::now()) {
-            // Nothing is due, so ask the authority whether the time of the renewal should move.
-            let pause = orders.ask_about_renewal(&present).await.unwrap_or_else(|error| {
-                tracing::debug!(%error, "the authority has not said when to renew");
-                if error.cause.is_transient() {
-                    error.retry_after.unwrap_or(ASK_AFTER_OUTAGE)
-                } else {
-                    ASK_LATEST
-                }
-            });
-            ask_at = Instant::now() + pause.clamp(ASK_SOONEST, ASK_LATEST);
-        } else {
-            // Sleep until the attempt is due, but reload the entry at least every `RECHECK_SECS`.
-            sleep(Duration::from_secs(left.min(RECHECK_SECS).unsigned_abs())).await;
+        match NextStep::of(
+            &orders.entry,
+            now,
+            leading_since,
+            current.as_ref(),
+            ask_for_window_at,
+        ) {
+            NextStep::Attempt => {
+                Box::pin(orders.attempt(current.as_ref())).await?;
+                ask_for_window_at = Instant::now();
+            }
+            NextStep::AwaitClock | NextStep::AwaitRetry => sleep(POLL_INTERVAL).await,
+            NextStep::FollowClock => {
+                orders.entry.follow_clock(now);
+                orders.save().await?;
+            }
+            NextStep::NoteInterruption => {
+                orders.entry.note_interruption();
+                orders.save().await?;
+            }
+            NextStep::AskForWindow(current) => {
+                let pause = orders.ask_for_window(current).await.unwrap_or_else(|error| {
+                    tracing::debug!(%error, "the authority has not said when to renew");
+                    if error.cause.is_transient() {
+                        error.retry_after.unwrap_or(WINDOW_PAUSE_AFTER_OUTAGE)
+                    } else {
+                        WINDOW_PAUSE_MAX
+                    }
+                });
+                ask_for_window_at = Instant::now() + pause.clamp(WINDOW_PAUSE_MIN, WINDOW_PAUSE_MAX);
+            }
+            NextStep::Sleep(pause) => sleep(pause).await,
         }
     }
 }
@@ -142,7 +178,7 @@ impl OrderClient {
     }
 
     async fn save(&mut self) -> Result<(), OrderFailure> {
-        let saved = self.entry.save(&self.node, &self.key).await;
+        let saved = self.entry.save(&self.node, &self.entry_name).await;
         saved.map_err(|error| {
             OrderFailure::new(FailureCause::Store, format!("cannot store the order: {error}"))
         })
@@ -155,14 +191,14 @@ impl OrderClient {
 
     /// Asks the authority when to renew, and stores the answer. Returns the time after which it wants to be
     /// asked again.
-    async fn ask_about_renewal(&mut self, present: &Certificate) -> Result<Duration, OrderFailure> {
-        let id = CertificateIdentifier::try_from(&present.leaf)
+    async fn ask_for_window(&mut self, current: &Certificate) -> Result<Duration, OrderFailure> {
+        let id = CertificateIdentifier::try_from(&current.leaf)
             .map_err(|why| OrderFailure::new(FailureCause::Other, why))?;
         let (info, pause) = self.account().await?.renewal_info(&id).await?;
 
         // Whatever the authority suggests, a tenth of the certificate's life must be left.
         let window = [info.suggested_window.start, info.suggested_window.end];
-        let latest = present.not_after - (present.not_after - present.not_before) / 10;
+        let latest = current.not_after - (current.not_after - current.not_before) / 10;
         let [start, end] = window.map(|time| time.unix_timestamp().min(latest));
         if self.entry.renew_within(start, end) {
             self.save().await?;
@@ -171,13 +207,13 @@ impl OrderClient {
     }
 
     /// Orders a certificate, and stores the result.
-    async fn attempt(&mut self, present: Option<&Certificate>) -> Result<(), ServiceError> {
+    async fn attempt(&mut self, current: Option<&Certificate>) -> Result<(), ServiceError> {
         let now = self.now();
         // Store the attempt as failed before it begins, so that a new leader also observes its back-off.
         self.entry.begin_attempt(now);
         self.save().await?;
 
-        let ordered = self.order_with_fallback(present).await;
+        let ordered = self.order_with_fallback(current).await;
         let now = self.now();
         match ordered {
             Ok(new) => {
@@ -211,13 +247,13 @@ impl OrderClient {
     /// of its own, because one failed challenge invalidates an order (RFC 8555, section 7.1.6).
     async fn order_with_fallback(
         &mut self,
-        present: Option<&Certificate>,
+        current: Option<&Certificate>,
     ) -> Result<Certificate, OrderFailure> {
         let mut earlier_errors = String::new();
         let mut failure = loop {
             let is_resumed = self.entry.order_url().is_some();
             let used_http = self.uses_http();
-            let failure = match self.order_with_retries(present).await {
+            let failure = match self.order_with_retries(current).await {
                 Ok(OrderOutcome::Issued(certificate)) => return Ok(certificate),
                 Ok(OrderOutcome::Closed(failure)) => failure,
                 Err(failure) => break failure,
@@ -225,7 +261,7 @@ impl OrderClient {
 
             // The order is closed. If its challenge has failed, the entry has switched to the other type. Another
             // order follows in two cases: the closed one was left over from an earlier attempt, or HTTP-01 is still
-            // untried. `within_limits_at` is the time from which the rate limits allow that order.
+            // untried.
             let has_fallback = !used_http && self.uses_http();
             let now = self.now();
             if !(is_resumed || has_fallback) || self.entry.within_limits_at() > now {
@@ -247,11 +283,11 @@ impl OrderClient {
     /// Resumes one order after brief failures, which therefore never reach the health report.
     async fn order_with_retries(
         &mut self,
-        present: Option<&Certificate>,
+        current: Option<&Certificate>,
     ) -> Result<OrderOutcome, OrderFailure> {
         let mut retries = self.client.retries();
         loop {
-            let failure = match Box::pin(self.advance(present)).await {
+            let failure = match Box::pin(self.advance(current)).await {
                 Ok(outcome) => return Ok(outcome),
                 Err(failure) => failure,
             };
@@ -269,7 +305,6 @@ impl OrderClient {
                 cause => cause.is_transient() || self.entry.order_url().is_some(),
             };
 
-            // `retries.wait` sleeps before the retry, or returns `false` to give up.
             if !may_succeed_later
                 || self.entry.within_limits_at() > now
                 || !retries.wait(failure.retry_after).await

@@ -1,8 +1,6 @@
 //! The port for TLS, and the one for plain HTTP, which only redirects and answers challenges.
 //!
-//! A *challenge* is a certificate authority's test that the relay controls its host (ACME). It arrives as a
-//! special TLS handshake, or as an HTTP request. One server can host several relays, and each has an `Identity`
-//! with its certificate.
+//! One server can host several relays, and each has an [`Identity`] with its certificate.
 
 use std::{convert::Infallible, future::pending, io, net, sync::Arc, time::Duration};
 
@@ -71,9 +69,7 @@ impl Ports {
 
     /// Accepts connections, without end.
     ///
-    /// Each connection gets a permit from `limit`. The permit's *account* tracks the connection's memory, and is
-    /// revoked if the connection holds the most while the memory budget is exceeded. `relay` supplies the time limits
-    /// and the signal to shut down, and `hosts` routes each request to its relay.
+    /// `relay` supplies the time limits and the signal to shut down.
     pub(crate) async fn accept(&self, limit: &Arc<ConnectionLimit>, relay: &Arc<Relay>, hosts: &Arc<Hosts>) {
         let counters = &relay.node.counters;
         // These ports are never behind a proxy.
@@ -164,7 +160,7 @@ impl Identities {
             .is_some_and(|mut offered| offered.any(|name| name == CHALLENGE_PROTOCOL))
         {
             let challenge = identity.challenge().await.ok_or("no challenge is open")?;
-            let config = for_challenge(&identity.url.host(), &challenge.answer)?;
+            let config = for_challenge(&identity.url.host(), &challenge.key_authorization)?;
             begun.into_stream(config).await?.shutdown().await?;
             return Ok(None);
         }
@@ -208,7 +204,7 @@ impl Identities {
             .await
             .filter(|challenge| challenge.token == token)
         {
-            Some(challenge) => challenge.answer.into_response(),
+            Some(challenge) => challenge.key_authorization.into_response(),
             None => StatusCode::NOT_FOUND.into_response(),
         }
     }

@@ -7,15 +7,11 @@
 //! - the wait for the authority's rate limits, which `rate_limits.rs` counts;
 //! - the back-off after a failure. This is the only one that an operator can skip.
 //!
-//! An *attempt* tries to get one certificate from an *authority* (ACME), and may place several *orders*. In a
-//! *validation*, the authority checks that the relay controls its host, with a *challenge* of the type
-//! TLS-ALPN-01 or HTTP-01. Each rate limit is a bucket of *tokens*. Only the leader of the nodes makes
-//! attempts. An operator asks for a retry by reloading or restarting any node. All times are Unix seconds.
+//! An *attempt* tries to get one certificate, and may place several orders. An order is opened, gets a challenge, and
+//! gets its private key once the authority's validation of that challenge has passed. Then the authority issues the
+//! certificate ([`CertificateEntry::succeed`]), or the order is dropped ([`CertificateEntry::close_order`]).
 //!
-//! An order goes through these steps: it is opened, gets a challenge, and gets its private key once the validation has
-//! passed. Then the authority issues the certificate (`succeed`), or the order is dropped (`close_order`).
-//!
-//! A *node* is one relay process. The nodes share the state through *blobs*, named JSON values in their common store.
+//! An operator asks for a retry by reloading or restarting any node. All times are Unix seconds.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -28,7 +24,7 @@ use super::{
         ACCOUNTS, CONSECUTIVE_FAILURES, FAILED_VALIDATIONS, LOST_CERTIFICATES, ORDERS, RateLimitUsage,
     },
 };
-use crate::node::{Copier, Item, Node, Part, Restore, Transfer, Work};
+use crate::node::{Copier, Item, Node, Part, PartFuture, Restore, Transfer};
 
 /// The entries, by authority and host. Only the leader writes them.
 const BLOB: &str = "relay.certificates";
@@ -67,8 +63,7 @@ const AFTER_SUCCESS: i64 = 2 * 86_400;
 /// The seconds by which the clocks of two nodes may differ.
 const CLOCK_SKEW: i64 = 600;
 
-/// The entries by a name that is made of the authority and the host. The parameter `key` of `load`, `save` and
-/// `request_retry` is that name.
+/// The entries by a name that is made of the authority and the host.
 type Entries = BTreeMap<String, CertificateEntry>;
 
 /// The stored state of one host's certificate at one authority.
@@ -89,16 +84,18 @@ pub(super) struct CertificateEntry {
     pub(super) prefers_http: bool,
     /// The tokens that are spent of each rate limit.
     pub(super) usage: RateLimitUsage,
-    /// The failed validations since the last success.
-    validations: usize,
-    /// The attempts since the last success.
+    /// Counted since the last success, like `attempts`.
+    #[serde(rename = "validations")]
+    failed_validations: usize,
     attempts: usize,
     /// The time at which the certificate should be replaced.
     renew_at: i64,
-    /// The end of a pause that nobody can skip: after `Retry-After`, or after a new certificate.
-    not_before: i64,
-    /// The end of the back-off, which the operator can skip.
-    retry_at: i64,
+    /// Nobody can skip this pause, which follows `Retry-After` or a new certificate.
+    #[serde(rename = "not_before")]
+    pause_ends_at: i64,
+    /// The operator can skip the back-off.
+    #[serde(rename = "retry_at")]
+    back_off_ends_at: i64,
     /// The id of the last request to retry that was applied.
     retry_request: u64,
     /// The time of the last save. It reveals a clock that was set back, and decides which of two copies is
@@ -121,8 +118,9 @@ struct OpenOrder {
 pub(super) struct Challenge {
     /// The authority's identifier of the challenge. It is unrelated to the tokens of rate limits.
     pub(super) token: String,
-    /// The key authorisation: the proof that the authority expects from the host.
-    pub(super) answer: String,
+    /// The proof that the authority expects from the host.
+    #[serde(rename = "answer")]
+    pub(super) key_authorization: String,
 }
 
 /// Returns the pause that follows a failure, given the number of earlier failures. The last of `pauses` repeats.
@@ -132,9 +130,9 @@ fn back_off_seconds(pauses: &[i64], failures: usize) -> i64 {
 
 impl CertificateEntry {
     /// Reads an entry, and applies a new request to retry. All nodes thus see its effect before the leader acts on it.
-    pub(super) async fn load(node: &Node, key: &str) -> Result<Self, Error> {
+    pub(super) async fn load(node: &Node, name: &str) -> Result<Self, Error> {
         let mut entries: Entries = node.blob(BLOB).await?.unwrap_or_default();
-        let mut entry = entries.remove(key).unwrap_or_default();
+        let mut entry = entries.remove(name).unwrap_or_default();
         entry.estimate_missing_usage();
         if let Some(request) = node.blob::<u64>(RETRY_BLOB).await? {
             entry.apply_retry_request(request, node.clock.now());
@@ -145,8 +143,8 @@ impl CertificateEntry {
     /// Fills `usage` for an entry of version 0.1.1, which stored only the number of failed validations. That
     /// version's pauses never left more than three tokens in use.
     fn estimate_missing_usage(&mut self) {
-        if self.validations > 0 && self.usage.is_empty() {
-            let failures = i64::try_from(self.validations).unwrap_or(i64::MAX);
+        if self.failed_validations > 0 && self.usage.is_empty() {
+            let failures = i64::try_from(self.failed_validations).unwrap_or(i64::MAX);
             self.usage
                 .spend(&FAILED_VALIDATIONS, failures.min(3), self.saved_at);
             // Two of this bucket's 1,000 tokens remain, so that the operator can retry.
@@ -157,8 +155,8 @@ impl CertificateEntry {
 
     /// Asks the leader to skip the back-off. Returns the seconds until the attempt, or `None` if there is
     /// nothing to retry.
-    pub(super) async fn request_retry(node: &Node, key: &str) -> Result<Option<i64>, Error> {
-        let entry = Self::load(node, key).await?;
+    pub(super) async fn request_retry(node: &Node, name: &str) -> Result<Option<i64>, Error> {
+        let entry = Self::load(node, name).await?;
         if !entry.is_ordering() {
             return Ok(None);
         }
@@ -172,7 +170,7 @@ impl CertificateEntry {
             return;
         }
         self.retry_request = request;
-        self.retry_at = 0;
+        self.back_off_ends_at = 0;
         if self.due_at() <= now {
             // `esker init --start` must not mistake the old error for the result of its restart.
             self.error = None;
@@ -181,12 +179,12 @@ impl CertificateEntry {
 
     /// Stores the entry, and keeps those of other hosts and authorities. It first corrects the entry's times if the
     /// clock was set back.
-    pub(super) async fn save(&mut self, node: &Node, key: &str) -> Result<(), Error> {
+    pub(super) async fn save(&mut self, node: &Node, name: &str) -> Result<(), Error> {
         let now = node.clock.now();
         self.follow_clock(now);
         self.saved_at = now;
         let mut entries: Entries = node.blob(BLOB).await?.unwrap_or_default();
-        entries.insert(key.to_owned(), self.clone());
+        entries.insert(name.to_owned(), self.clone());
         node.save_blob(BLOB, &entries).await
     }
 
@@ -203,12 +201,12 @@ impl CertificateEntry {
 
     /// The time of the next attempt.
     pub(super) fn due_at(&self) -> i64 {
-        self.allowed_at().max(self.retry_at)
+        self.allowed_at().max(self.back_off_ends_at)
     }
 
     /// The time from which the operator can cause an attempt.
     pub(super) fn allowed_at(&self) -> i64 {
-        self.renew_at.max(self.not_before).max(self.within_limits_at())
+        self.renew_at.max(self.pause_ends_at).max(self.within_limits_at())
     }
 
     /// The time from which each rate limit has a token for a new order. Resuming an open order costs nothing.
@@ -242,8 +240,8 @@ impl CertificateEntry {
         let step = self.saved_at - now;
         self.saved_at = now;
         self.renew_at -= step;
-        self.not_before -= step;
-        self.retry_at -= step;
+        self.pause_ends_at -= step;
+        self.back_off_ends_at -= step;
         self.usage.move_back(step);
         if let Some(order) = &mut self.order {
             order.progressed_at -= step;
@@ -273,10 +271,10 @@ impl CertificateEntry {
     /// sooner.
     fn back_off(&mut self, now: i64) {
         let seconds = back_off_seconds(&AFTER_FAILURE, self.attempts.saturating_sub(1));
-        self.retry_at = if self.order.is_some() {
+        self.back_off_ends_at = if self.order.is_some() {
             now + seconds.min(RESUME_WITHIN)
         } else {
-            self.retry_at.max(now + seconds)
+            self.back_off_ends_at.max(now + seconds)
         };
     }
 
@@ -327,7 +325,7 @@ impl CertificateEntry {
             self.usage.spend(&CONSECUTIVE_FAILURES, 1, now);
             // The next automatic attempt waits for the back-off, and until both buckets have tokens to spare for the
             // operator's retries.
-            self.retry_at = (now + back_off_seconds(&AFTER_VALIDATION, self.validations / 2))
+            self.back_off_ends_at = (now + back_off_seconds(&AFTER_VALIDATION, self.failed_validations / 2))
                 .max(
                     self.usage
                         .available_at(&FAILED_VALIDATIONS, AUTOMATIC_VALIDATION_TOKENS),
@@ -336,15 +334,19 @@ impl CertificateEntry {
                     self.usage
                         .available_at(&CONSECUTIVE_FAILURES, AUTOMATIC_CONSECUTIVE_TOKENS),
                 );
-            self.validations += 1;
+            self.failed_validations += 1;
             self.prefers_http = !self.prefers_http;
         }
     }
 
-    /// Sets an error if an attempt has ended without a result, as after a restart, and returns whether it did.
-    /// Call it only while no attempt is running.
+    /// True if an attempt has ended without a result, as after a restart. Call it only while no attempt is running.
+    pub(super) fn is_interrupted(&self) -> bool {
+        self.is_ordering() && self.error.is_none()
+    }
+
+    /// Sets an error if an attempt [was interrupted](Self::is_interrupted), and returns whether it did.
     pub(super) fn note_interruption(&mut self) -> bool {
-        let is_interrupted = self.is_ordering() && self.error.is_none();
+        let is_interrupted = self.is_interrupted();
         if is_interrupted {
             self.error = Some("it was interrupted, for example by a restart".to_owned());
             self.cause = FailureCause::Other;
@@ -355,7 +357,7 @@ impl CertificateEntry {
     /// Pauses for as long as the authority's `Retry-After` header demands.
     pub(super) fn obey_retry_after(&mut self, wait: Duration, now: i64) {
         // `now` is rounded down, so the pause needs one more second.
-        self.not_before = now + wait.min(LONGEST_WAIT).as_secs().cast_signed() + 1;
+        self.pause_ends_at = now + wait.min(LONGEST_WAIT).as_secs().cast_signed() + 1;
     }
 
     /// Ends an attempt without a certificate. An open order is kept for the next attempt, unless it has timed out.
@@ -395,7 +397,7 @@ impl CertificateEntry {
             retry_request: self.retry_request,
             pem: Some(pem),
             renew_at: requested_at + lifetime * 2 / 3 - fastrand::i64(0..=lifetime.max(0) / 30),
-            not_before: requested_at + (lifetime / 4).clamp(1, AFTER_SUCCESS),
+            pause_ends_at: requested_at + (lifetime / 4).clamp(1, AFTER_SUCCESS),
             ..Self::default()
         };
     }
@@ -416,8 +418,7 @@ impl CertificateEntry {
     }
 }
 
-/// Makes the certificates follow the store when it is copied (`Copier`) or restored (`Part::carry_over`), because an
-/// authority issues only a few. `Part` is the trait for the stored state of one feature.
+/// Makes the certificates follow the store when it is copied or restored, because an authority issues only a few.
 pub(crate) struct CertificateState;
 
 impl CertificateState {
@@ -448,14 +449,13 @@ impl Part for CertificateState {
         Some(Box::new(Self))
     }
 
-    /// Copies newer entries from the store that is being replaced (`previous`) into the restored one (`node`).
-    fn carry_over<'n>(&'n self, restore: &'n Restore) -> Work<'n> {
+    fn carry_over<'n>(&'n self, restore: &'n Restore) -> PartFuture<'n> {
         Box::pin(async move { Ok(take_newer(&restore.previous, &restore.node).await?) })
     }
 }
 
 impl Copier for CertificateState {
-    fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
+    fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> PartFuture<'t> {
         Box::pin(async move { Ok(take_newer(&transfer.source, &transfer.target).await?) })
     }
 }

@@ -1,8 +1,7 @@
 //! Requests to join the relay and to leave it (NIP-43, RELAY-53).
 //!
-//! A *handler* decides about events inside a write turn, a transaction during which all other writers wait. This
-//! one turns requests into records of the relay's settings, and does not store the requests. A request to join has
-//! its invite code in a `claim` tag. The handler also refuses the kinds of NIP-43 that only the relay may sign.
+//! This handler turns requests into records of the settings, and does not store the requests. A request to join has its
+//! invite code in a `claim` tag. The handler also refuses the kinds of NIP-43 that only the relay may sign.
 
 use std::net::IpAddr;
 
@@ -59,13 +58,13 @@ impl MemberHandler {
         }
 
         if kind == LEAVE {
-            return Invites(settings).leave(event.pubkey(), now);
+            return Invites::new(settings).leave(event.pubkey(), now);
         }
 
         let code = values(event, "claim").next().unwrap_or_default();
         // A request without a code, or without a client (from a hook), is not a guess.
         let Some(client) = client.as_ref().filter(|_| !code.is_empty()) else {
-            return Invites(settings).join(event.pubkey(), code, now);
+            return Invites::new(settings).join(event.pubkey(), code, now);
         };
 
         // Past the limit, a valid code is refused too. The answer would otherwise show which codes are valid.
@@ -81,7 +80,7 @@ impl MemberHandler {
             return MembershipDecision::Refused(reason);
         }
 
-        let claim = Invites(settings).join(event.pubkey(), code, now);
+        let claim = Invites::new(settings).join(event.pubkey(), code, now);
         // The attempt was counted in advance. Take that back if the code exists.
         if !matches!(claim, MembershipDecision::Unknown) {
             guesses.forgive(&address);
@@ -98,7 +97,6 @@ impl Handler for MemberHandler {
         ) && node.settings().rules.has_members
     }
 
-    /// The most requests that share one turn.
     fn batch(&self) -> usize {
         256
     }
@@ -113,8 +111,8 @@ impl Handler for MemberHandler {
             let mut draft = SettingsDraft::begin(node, turn).await?;
             let now = node.clock.now();
 
-            // The draft collects the new records, and `draft.after` is the settings with them applied. It includes the
-            // earlier requests of this batch, so an invite's limit on uses holds within a batch.
+            // The draft's settings include the earlier requests of this batch, so an invite's limit on uses holds
+            // within a batch.
             let mut answer = |incoming| match self.decide(&draft.after, incoming, now) {
                 MembershipDecision::Accepted(reason, records) => {
                     draft.add(Record::together(records));

@@ -1,15 +1,9 @@
-//! Invites, and the decisions about requests to join and to leave the relay (RELAY-53).
+//! The relay's invites, and who may make them (RELAY-53). `joining.rs` decides about their use.
 //!
-//! A *key* is a user's public key. A *member* is a key that the relay allows as an author, forever or until an end
-//! date. An *operator* administers the relay. Operators who are admins, or have been granted `createclaim`, can create
-//! invites. An invite can also give its users a *role*, such as moderator.
-//!
-//! The relay's settings are a stream of *records*. Invites are stored there as `InviteRecord`s, and each snapshot
-//! of the settings carries the resulting `InviteState` as its *annex*. The maps are persistent, so cloning the
-//! state is cheap. `join` and `leave` change nothing themselves: they return the records that the caller must store.
-//!
-//! A *claim* is a key's use of a code. An invite *lapses* when it is used up or expires. Flotilla is a Nostr
-//! client.
+//! Invites are stored in the stream of settings as [`InviteRecord`]s, and each snapshot of the settings carries the
+//! resulting [`InviteState`] as its [`Annex`]. The maps are persistent, so cloning the state is cheap.
+
+mod joining;
 
 use std::{any::Any, sync::Arc};
 
@@ -17,18 +11,16 @@ use esker_nostr::{PublicKey, text::has_secret_key};
 use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::joining::MembershipDecision;
 use crate::{
-    reason::PrefixedReason,
-    settings::{Annex, Change, MemberRecord, Operator, Record, Settings, Subject, Value},
+    settings::{Annex, MemberRecord, Operator, Record, Settings},
     url::Url,
 };
 
-/// The most bytes of a code.
 const CODE_BYTES: usize = 256;
-/// An admin cannot make an invite once the relay has this many in total.
-const ADMIN_INVITES: usize = 10_000;
-/// The most invites of their own that any other operator may have.
-const INVITES: usize = 100;
+/// An admin cannot make an invite once the relay has this many.
+const TOTAL_INVITES_MAX: usize = 10_000;
+const INVITES_PER_OPERATOR: usize = 100;
 
 /// A code with which keys become members.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,7 +57,7 @@ impl Invite {
         }
     }
 
-    /// The link to the page that lets a person join the relay at this URL. Flotilla reads the same
+    /// The link to the page that lets a person join the relay at this URL. The client Flotilla reads the same
     /// parameters.
     pub fn link(&self, relay: &Url) -> String {
         let mut query = form_urlencoded::Serializer::new(String::new());
@@ -132,8 +124,8 @@ impl From<InviteRecord> for Record {
 #[derive(Debug, Clone, Default)]
 pub(super) struct InviteState {
     by_code: Map<String, Invite>,
-    /// The codes of each creator. `None` is the local operator, who uses the command line and has no key.
-    codes: Map<Option<PublicKey>, Set<String>>,
+    /// `None` is the local operator, who uses the command line and has no key.
+    codes_by_creator: Map<Option<PublicKey>, Set<String>>,
     /// The keys that have used each code, with the ends of their memberships.
     claims: Map<String, Map<PublicKey, Option<i64>>>,
     /// The keys that have left by themselves.
@@ -156,7 +148,7 @@ impl InviteState {
         if let Some(codes) = self
             .by_code
             .get(code)
-            .and_then(|invite| self.codes.get_mut(&invite.by.key()))
+            .and_then(|invite| self.codes_by_creator.get_mut(&invite.by.key()))
         {
             codes.remove_mut(code);
         }
@@ -172,8 +164,12 @@ impl Annex for InviteState {
         match serde_json::from_value(record).ok()? {
             InviteRecord::Invite(invite) => {
                 next.remove(&invite.code);
-                let codes = next.codes.get(&invite.by.key()).cloned().unwrap_or_default();
-                next.codes
+                let codes = next
+                    .codes_by_creator
+                    .get(&invite.by.key())
+                    .cloned()
+                    .unwrap_or_default();
+                next.codes_by_creator
                     .insert_mut(invite.by.key(), codes.insert(invite.code.clone()));
                 next.by_code.insert_mut(invite.code.clone(), invite);
             }
@@ -198,13 +194,12 @@ impl Annex for InviteState {
     /// has nothing about the key.
     fn without(&self, key: PublicKey) -> Option<Arc<dyn Annex>> {
         let mut next = self.clone();
-        let own = self.codes.get(&Some(key));
+        let own = self.codes_by_creator.get(&Some(key));
         let mut claimed = self
             .claims
             .iter()
             .filter(|(_, keys)| keys.contains_key(&key))
             .peekable();
-        // `remove_mut` takes the key out of `left`, and returns whether it was there.
         if !next.left.remove_mut(&key) && own.is_none() && claimed.peek().is_none() {
             return None;
         }
@@ -216,47 +211,42 @@ impl Annex for InviteState {
             next.remove(code);
         }
 
-        next.codes.remove_mut(&Some(key));
+        next.codes_by_creator.remove_mut(&Some(key));
         Some(Arc::new(next))
     }
 }
 
-/// The decision about a request to join or to leave.
-#[derive(Debug)]
-pub(crate) enum MembershipDecision {
-    /// The request is accepted with this message, and these records must be stored.
-    Accepted(PrefixedReason, Vec<Record>),
-    Refused(PrefixedReason),
-    /// There is no such code, so the client may be guessing.
-    Unknown,
-}
-
 /// A view of the invites in one snapshot of the settings.
 #[derive(Clone, Copy)]
-pub(crate) struct Invites<'s>(pub(crate) &'s Settings);
+pub(crate) struct Invites<'s> {
+    settings: &'s Settings,
+}
 
 impl<'s> Invites<'s> {
+    pub(crate) fn new(settings: &'s Settings) -> Self {
+        Self { settings }
+    }
+
     pub(super) fn get(self, code: &str) -> Option<&'s Invite> {
-        InviteState::of(self.0).by_code.get(code)
+        InviteState::of(self.settings).by_code.get(code)
     }
 
     /// The invites that an operator may see and delete. An admin gets all invites, and other operators get
     /// their own.
     pub(crate) fn of(self, by: Operator) -> impl Iterator<Item = &'s Invite> {
         let all = self
-            .0
+            .settings
             .is_admin(by)
-            .then(|| InviteState::of(self.0).by_code.values());
+            .then(|| InviteState::of(self.settings).by_code.values());
         let own = all.is_none().then(|| self.made_by(by));
         all.into_iter().flatten().chain(own.into_iter().flatten())
     }
 
     pub(super) fn made_by(self, by: Operator) -> impl Iterator<Item = &'s Invite> {
-        let codes = InviteState::of(self.0).codes.get(&by.key());
+        let codes = InviteState::of(self.settings).codes_by_creator.get(&by.key());
         codes.into_iter().flatten().filter_map(move |code| self.get(code))
     }
 
-    /// Checks a new invite.
     pub(crate) fn check(self, invite: &Invite) -> Result<(), String> {
         self.check_inviter(invite)?;
 
@@ -270,10 +260,10 @@ impl<'s> Invites<'s> {
             return Err("there already is an invite with this code".into());
         }
 
-        let (made, most) = if self.0.is_admin(invite.by) {
-            (InviteState::of(self.0).by_code.size(), ADMIN_INVITES)
+        let (made, most) = if self.settings.is_admin(invite.by) {
+            (InviteState::of(self.settings).by_code.size(), TOTAL_INVITES_MAX)
         } else {
-            (self.made_by(invite.by).count(), INVITES)
+            (self.made_by(invite.by).count(), INVITES_PER_OPERATOR)
         };
         if made >= most {
             return Err(format!("you may have {most} invites; delete some first"));
@@ -283,181 +273,24 @@ impl<'s> Invites<'s> {
 
     /// Checks that the creator may still make this invite. An invite stops working when its creator may not.
     fn check_inviter(self, invite: &Invite) -> Result<(), String> {
-        if !self.0.rules.has_members {
+        if !self.settings.rules.has_members {
             return Err("this relay takes no invites; set `members.enabled = true`".into());
         }
-        if !self.0.may_invite(invite.by) {
+        if !self.settings.may_invite(invite.by) {
             return Err("your role does not allow this; ask an admin to grant you `createclaim`".into());
         }
         match &invite.role {
-            Some(_) if !self.0.is_admin(invite.by) => Err("only relay admins may give roles".into()),
-            Some(role) if !self.0.stored.is_role(role) => Err(format!(
+            Some(_) if !self.settings.is_admin(invite.by) => Err("only relay admins may give roles".into()),
+            Some(role) if !self.settings.stored.is_role(role) => Err(format!(
                 "there is no role `{role}`; `esker role list` shows the roles"
             )),
             _ => Ok(()),
         }
     }
 
-    /// Decides about a request to join. `code` is empty if the request has none.
-    ///
-    /// A valid code admits a new member, extends a membership that has an end date, or readmits a key that has left.
-    /// Each refusal contains the words `invite code`, because Flotilla looks for them.
-    pub(crate) fn join(self, key: PublicKey, code: &str, now: i64) -> MembershipDecision {
-        let invite = self
-            .get(code.trim())
-            .or_else(|| self.get(&code_in(code)))
-            .filter(|invite| self.check_inviter(invite).is_ok());
-        // `until` is the end of the key's present membership, if it has one. `earlier_use` is `Some` if the key has
-        // used this code before, and holds the end of the membership that it got then.
-        let until = self.0.member_until(&key);
-        let claims = invite.and_then(|invite| InviteState::of(self.0).claims.get(&invite.code));
-        let earlier_use = claims.and_then(|claims| claims.get(&key)).copied();
-
-        // A member whose membership ends can extend it with a valid code that they have not used yet.
-        let renews = until.is_some()
-            && earlier_use.is_none()
-            && invite.is_some_and(|invite| invite.lapse(now).is_none());
-        if self.0.is_member(&key)
-            && until.is_none()
-            && let Some(invite) = invite.filter(|invite| earlier_use.is_none() && invite.lapse(now).is_none())
-            && let Some(decision) = self.promote(key, invite, now)
-        {
-            return decision;
-        }
-        // Any other member is told that they are a member already. The exception is a member with an end date who sends
-        // an unknown code: that is a failed renewal, and ends as `Unknown` below.
-        if self.0.is_member(&key) && !renews && (until.is_none() || code.is_empty() || invite.is_some()) {
-            return MembershipDecision::Accepted(
-                PrefixedReason::duplicate("you are already a member"),
-                Vec::new(),
-            );
-        }
-
-        let invite = match invite {
-            Some(invite) => invite,
-            None if !code.is_empty() => return MembershipDecision::Unknown,
-            None if self.0.limits_writers() || self.0.limits_readers() => {
-                return MembershipDecision::Refused(PrefixedReason::restricted(
-                    "you need an invite code to join this relay",
-                ));
-            }
-            None => {
-                return MembershipDecision::Accepted(
-                    PrefixedReason::info("this relay is open to everybody"),
-                    Vec::new(),
-                );
-            }
-        };
-
-        // Builds a record that allows an author or grants a role (`Subject::Right`), in the name of the inviter.
-        let change = |subject, entry: String, reason: &str| Record::Change {
-            change: Change::new(subject, entry, Some(Value::Allowed(reason.to_owned()))),
-            by: invite.by,
-            at: now,
-        };
-        let mut records = vec![change(Subject::Author, key.to_string(), "joined with an invite")];
-
-        // A key that comes back does not count as another use. It gets the rest of its membership, but no
-        // role, because an admin may have revoked that.
-        if let Some(until) = earlier_use {
-            // The key must have left by itself, and neither its membership nor the invite may have expired.
-            if !InviteState::of(self.0).left.contains(&key)
-                || until.into_iter().chain(invite.expires).any(|end| end <= now)
-            {
-                return MembershipDecision::Refused(PrefixedReason::restricted(
-                    "you have already used this invite code; ask for a new one",
-                ));
-            }
-            records.push(InviteRecord::Returned(key.to_string()).into());
-            records.extend(until.map(|at| Record::until(&key, at)));
-            return MembershipDecision::Accepted(PrefixedReason::info("welcome back"), records);
-        }
-
-        if let Some(lapse) = invite.lapse(now) {
-            return MembershipDecision::Refused(PrefixedReason::restricted(format!(
-                "this invite code {lapse}"
-            )));
-        }
-
-        // A renewal adds its time to what is left of the present membership.
-        let until = invite
-            .member_secs
-            .map(|seconds| until.unwrap_or(now).max(now).saturating_add(seconds));
-        let code = invite.code.clone();
-        let claimed = InviteRecord::ClaimedBy {
-            code,
-            key: key.to_string(),
-            until,
-        };
-        records.push(claimed.into());
-        records.extend(until.map(|at| Record::until(&key, at)));
-        if let Some(role) = &invite.role {
-            records.push(change(Subject::Right, format!("{key} {role}"), ""));
-        }
-
-        if renews {
-            return MembershipDecision::Accepted(
-                PrefixedReason::info("your membership was renewed"),
-                records,
-            );
-        }
-        MembershipDecision::Accepted(PrefixedReason::info("welcome"), records)
-    }
-
-    /// Decides about an unused, valid invite of a member without an end date. Returns `None` unless the invite gives a
-    /// role that the member lacks (RELAY-269).
-    fn promote(self, key: PublicKey, invite: &Invite, now: i64) -> Option<MembershipDecision> {
-        let role = invite
-            .role
-            .as_deref()
-            .filter(|role| self.0.roles_of(key).all(|own| own != *role))?;
-        // A role ends only with its membership, so this member would keep it forever.
-        if invite.member_secs.is_some() {
-            return Some(MembershipDecision::Refused(PrefixedReason::restricted(
-                "this invite code gives its role for a limited time, but your membership has no end; ask an admin for the role",
-            )));
-        }
-
-        let claimed = InviteRecord::ClaimedBy {
-            code: invite.code.clone(),
-            key: key.to_string(),
-            until: None,
-        };
-        let grant = Record::Change {
-            change: Change::new(
-                Subject::Right,
-                format!("{key} {role}"),
-                Some(Value::Allowed(String::new())),
-            ),
-            by: invite.by,
-            at: now,
-        };
-        let message = PrefixedReason::info(&format!("you now have the role {role}"));
-        Some(MembershipDecision::Accepted(message, vec![claimed.into(), grant]))
-    }
-
-    /// Decides about a request to leave.
-    pub(crate) fn leave(self, key: PublicKey, now: i64) -> MembershipDecision {
-        // These records end the membership and its roles. There are none if the key has neither.
-        let mut records = self.0.dismissal(key, Operator::Key(key), now);
-        if !records.is_empty() {
-            records.push(InviteRecord::Left(key.to_string()).into());
-        }
-
-        if self.0.stays_member(key) {
-            return MembershipDecision::Refused(PrefixedReason::restricted(
-                "the relay's configuration makes you a member; ask its operator",
-            ));
-        }
-        if records.is_empty() {
-            return MembershipDecision::Accepted(PrefixedReason::duplicate("you are not a member"), records);
-        }
-        MembershipDecision::Accepted(PrefixedReason::info("goodbye"), records)
-    }
-
     /// Like `Invite::lapse`, but also checks that the relay takes invites, and that the creator may still invite.
     pub(crate) fn lapse_of(self, invite: &Invite, now: i64) -> Option<&'static str> {
-        if !self.0.rules.has_members {
+        if !self.settings.rules.has_members {
             return Some("needs `members.enabled = true`");
         }
         invite.lapse(now).or_else(|| {

@@ -1,8 +1,4 @@
 //! The page on which operators make and delete invites (RELAY-65).
-//!
-//! An *invite* is a code with which keys become members of the relay. The *console* is the relay's web interface
-//! for operators. `Console` is one request to it, and `console.by` is the operator who is signed in. `foreign`
-//! renders text that somebody else wrote, isolated so that it cannot reorder the text around it.
 
 use std::cmp::Reverse;
 
@@ -26,7 +22,6 @@ use crate::{
     text::duration,
 };
 
-/// The number of invites on one page.
 const INVITES_PER_PAGE: usize = 50;
 
 /// `GET /admin/invites`: lists the invites, or asks whether to delete one.
@@ -39,11 +34,11 @@ pub(crate) async fn page(console: Console) -> Page {
         return console.page("Invites", "Invites", body).await;
     }
 
-    // The valid invites come first. `lapse_of` gives the reason why an invite can no longer be used.
-    let mut all: Vec<_> = Invites(settings).of(console.by).collect();
+    // The valid invites come first.
+    let mut all: Vec<_> = Invites::new(settings).of(console.by).collect();
     all.sort_by_key(|invite| {
         (
-            Invites(settings).lapse_of(invite, console.now).is_some(),
+            Invites::new(settings).lapse_of(invite, console.now).is_some(),
             Reverse(invite.expires),
         )
     });
@@ -99,7 +94,7 @@ fn link(console: &Console, invite: &Invite) -> Markup {
 
 /// One invite in the list: its uses and limits, and its link or the reason why it is not valid.
 fn item(console: &Console, people: &People, invite: &Invite) -> Markup {
-    let lapse = Invites(&console.settings).lapse_of(invite, console.now);
+    let lapse = Invites::new(&console.settings).lapse_of(invite, console.now);
     html! {
         div.row {
             span {
@@ -147,12 +142,11 @@ pub(crate) async fn change(console: Console, form: Bytes) -> Page {
     let _acting = console.site.acting.lock().await;
     node.read_changes().await?;
     let exists = |code: &str| {
-        Invites(&node.settings())
+        Invites::new(&node.settings())
             .of(console.by)
             .any(|invite| invite.code == code)
     };
 
-    // `next` is the redirect after a success.
     let (changed, next) = if deleted.is_empty() {
         // An empty field and 0 both mean no limit. `expires` and `membership` are in days.
         let numbers = ["uses", "expires", "membership"].map(|name| match field(&form, name).trim() {

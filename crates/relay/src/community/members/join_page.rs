@@ -1,8 +1,7 @@
 //! `/join`: the page that the link of an invite opens (RELAY-65).
 //!
-//! An *invite* is a code with which a key becomes a member of the relay (NIP-43). The link has it in the parameter
-//! `c`. The `data-` attributes are for the page's script, which sends the request to join. Without a code, or if
-//! memberships are off, the visitor gets the relay's landing page.
+//! The link has the code in the parameter `c`. The `data-` attributes are for the page's script, which sends the
+//! request to join. Without a code, or if memberships are off, the visitor gets the relay's landing page.
 
 use std::sync::Arc;
 

@@ -1,15 +1,10 @@
 //! The lists and notices that the relay signs about its members (RELAY-54).
 //!
-//! A *list* is a replaceable event with the members, a role, or the keys that may create rooms. A *notice*
-//! announces that one key was added or removed. A *room* is a NIP-29 group. A *right* is a role or a single management
-//! method, and a *grant* gives a right to a key or a role. An *operator* is a key that may manage the relay.
+//! The lists name the members, describe a role, or name the keys that may create rooms. A *notice* announces that one
+//! key was added or removed. Members who only come from contact lists are left out.
 //!
-//! Only *named* members are published: those whom the configuration, an operator's decision or a grant names. Members
-//! who only come from contact lists are left out.
-//!
-//! The lists are derived from the settings, and are signed in the *turn* (the exclusive write transaction) that
-//! changes the settings. A `SettingsDiff` has the settings before and after that turn's *records*, which are its
-//! edits. The tag `["-"]` marks an event as protected (NIP-70), so that nobody else can republish it.
+//! The lists are derived from the settings, and are signed in the write turn that changes those. The tag `["-"]` marks
+//! an event as protected (NIP-70), so that nobody else can republish it.
 //!
 //! Clients go by the newest event. So a notice must be dated after the last notice about its key, and a role's list
 //! after the last deletion of that role, even if that date is ahead of the clock.
@@ -121,14 +116,12 @@ pub(super) fn affected(
 ) -> BTreeSet<PublicKey> {
     let mut keys = BTreeSet::new();
     for record in records {
-        // Only changes of a setting count. In particular, `Record::Vanished` is skipped, so a key that has asked for
-        // the deletion of its data (NIP-62) gets no notice.
+        // `Record::Vanished` is skipped too, so a key that has vanished gets no notice.
         let Record::Change { change, .. } = record else {
             continue;
         };
 
         match key_of(change.subject, &change.entry) {
-            // The change is about one key: an author, or the holder of a grant.
             Some(key) => drop(keys.insert(key)),
             // A change of a role or its permissions can make or unmake operators, who count as members. It may
             // affect any key that holds a grant.
@@ -147,10 +140,8 @@ pub(super) fn affected(
     keys
 }
 
-/// The date of the newest notice about each key, and of the newest deletion of each role. Clients go by the
-/// newest event, so the next one needs a later date.
-///
-/// The map's keys are public keys in hexadecimal, and the addresses of roles' lists.
+/// The date of the newest notice about each key, by the key in hexadecimal, and of the newest deletion of each role, by
+/// the address of its list.
 struct NewestDates(HashMap<String, i64>);
 
 impl NewestDates {
@@ -185,14 +176,12 @@ pub(super) async fn sign(
     let keys = node.own_signer().await?.keys();
     let now = node.clock.now();
 
-    // `signed` has the stored versions of the lists.
     let filter = Filter::default().kinds([MEMBERS, ROLE, ROOM_CREATORS]);
     let mut signed = SignedLists::read(&*node.store, keys.public(), filter).await?;
     let affected_keys = affected(&diff);
 
     // A list that is dated more than a day ahead comes from a wrong clock, and would win over every later version
-    // (RELAY-97). Delete it, and also the affected keys' notices that are as far ahead. `take_after` removes the list
-    // from `signed`, so the next step treats it as missing.
+    // (RELAY-97). Delete it, and also the affected keys' notices that are as far ahead.
     let misdated = signed.take_after(now.saturating_add(DAY));
     if !misdated.is_empty() {
         let notices = Filter::default()
@@ -244,13 +233,12 @@ pub(super) async fn sign(
     )
     .await?;
 
-    // Sign the notices and the lists of roles. `event` signs a protected event with one tag that names its subject.
     let event = |kind, at, about| Arc::new(keys.sign(kind, at, &[tag(["-"]), about], ""));
     let mut events = Vec::new();
     for (kind, key) in &notices {
         events.push(event(*kind, dates.after(key, now), tag(["p", key])));
     }
-    // A role's list is dated after both its stored version (`next_time`) and its last deletion.
+    // A role's list is dated after both its stored version and its last deletion.
     for role in &roles {
         events.push(role.sign(
             keys,
@@ -258,7 +246,6 @@ pub(super) async fn sign(
         ));
     }
 
-    // A role that is gone gets a deletion request for its list.
     let is_gone = |role: &&Event| role.kind() == ROLE && !after.stored.is_role(role.identifier());
     for role in signed.events().filter(is_gone) {
         let at = now.max(role.created_at().saturating_add(1));

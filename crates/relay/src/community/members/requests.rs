@@ -1,11 +1,6 @@
 //! The request with which older clients ask for an invite: a `REQ` for kind 28935 (RELAY-53).
 //!
-//! An *invite* is a code with which keys become members of the relay (NIP-43). It *lapses* when it is used up or
-//! expires. The relay answers the request with an event that it signs, which has the code in its `claim` tag.
-//!
-//! Invites are part of the relay's `Settings`, which `Invites` reads. A change of the settings is stored as `Record`s.
-//! The `Node` is the state of this relay process. An `Operator` is whoever makes a change: in this file, the client's
-//! key.
+//! The relay answers with an event that it signs, which has the code in its `claim` tag.
 
 use esker_nostr::{Event, Filter, PublicKey};
 
@@ -60,7 +55,7 @@ pub(super) async fn invite_for(
         invite.uses == Some(USES) && invite.used == 0 && invite.lapse(now + WEEK - 86_400).is_none()
     };
 
-    let fresh = Invites(&node.settings())
+    let fresh = Invites::new(&node.settings())
         .made_by(by)
         .filter(is_requested)
         .find(is_fresh)
@@ -74,7 +69,7 @@ pub(super) async fn invite_for(
     if fresh.is_none() {
         let decide = |settings: &Settings| {
             // An older client cannot delete invites, so the lapsed ones make way for the new one.
-            let lapsed = Invites(settings)
+            let lapsed = Invites::new(settings)
                 .made_by(by)
                 .filter(is_requested)
                 .filter(|old| old.lapse(now).is_some());
@@ -83,12 +78,11 @@ pub(super) async fn invite_for(
                 .collect();
             // `check` enforces the limit on a creator's invites. Replacing lapsed invites does not raise their number.
             if entries.is_empty() {
-                Invites(settings).check(&invite)?;
+                Invites::new(settings).check(&invite)?;
             }
             entries.push(InviteRecord::Invite(invite.clone()));
             Ok(entries.into_iter().map(Record::from).collect())
         };
-        // This calls `decide` with the newest settings while no other change can commit, and stores its records.
         node.change_in_turn(decide)
             .await
             .map_err(|error| PrefixedReason::failure(&error))?;

@@ -3,19 +3,8 @@
 //! A deleted room keeps its events, hidden, until it is *purged*. Until then, an operator can undo the
 //! deletion.
 //!
-//! A *room* is what NIP-29 calls a group. A *record* is a numbered event in which the relay signs a change of its
-//! rooms, as a list of edits. A *turn* (write turn) is a transaction during which all other writers wait. Dropping
-//! it rolls it back. A `RoomDraft` collects the edits of one turn. Its `edit` applies them and returns their record,
-//! which `insert_own` stores. Its `finish` removes the erased events, and signs anew the outdated events that list a
-//! room's metadata or members.
-//!
-//! A room's `about` is its description, which `Edit::About` replaces as a whole. A deleted room has `deleted_at`
-//! until it is purged, and keeps its former description in `before_deletion`. A room is *damaged*, and closed to
-//! everybody, if a stored change of it may be lost. The *leader* is the one node of a relay that does the shared
-//! background work.
-//!
-//! Rooms form a tree: a room may have a parent, and its children are its *subgroups*. A deletion takes the room out of
-//! the tree. A room with `Flag::Hidden` must not be revealed by the metadata of a visible room.
+//! A deletion takes the room out of the tree of parents and subgroups, and an undo puts it back. The metadata of a
+//! visible room must never reveal a hidden one.
 
 use std::iter::successors;
 
@@ -51,7 +40,7 @@ pub(crate) async fn undelete(node: &Node, id: &str) -> Result<(), ChangeError> {
         edits.push((id.to_owned(), Edit::Erase(deletion.id().to_string())));
     }
 
-    insert_own(&mut turn, vec![draft.edit(edits)]).await?;
+    insert_own(&mut turn, vec![draft.sign_record(edits)]).await?;
     draft.finish(&mut turn).await?;
     Ok(turn.commit().await?)
 }
@@ -82,8 +71,8 @@ fn undeletion_edits(draft: &RoomDraft<'_>, id: &str, room: &Room) -> Edits {
         about.parent = Some(parent_id);
     }
 
-    // A subgroup returns unless it has another parent, would form a cycle, or is visible while this room is hidden.
-    // A subgroup without a parent forms a cycle only if it is the root of this room's tree, `top_ancestor`.
+    // A subgroup returns unless it has another parent, would form a cycle, or is visible while this room is hidden. A
+    // subgroup without a parent forms a cycle only if it is the root of this room's tree.
     let top_ancestor = successors(about.parent.clone(), |id| draft.get(id)?.about.parent.clone()).last();
     let mut children = std::mem::take(&mut about.children);
     children.append(&mut about.hidden_children);
@@ -134,7 +123,6 @@ pub(super) async fn finalize(node: &Node, id: &str, expired: Option<i64>) -> Res
     let mut turn = node.begin_short().await?;
     let mut draft = RoomDraft::begin(node, &mut turn).await?;
     let room = draft.get(id).unwrap_or_default();
-    // This is `deleted_at`, or `None` for a damaged room.
     let since = room.undoable_since();
     if since.is_none() || expired.is_some() && expired != since {
         return Ok(false);
@@ -143,8 +131,8 @@ pub(super) async fn finalize(node: &Node, id: &str, expired: Option<i64>) -> Res
     let mut about = room.about.clone();
     about.deleted_at = None;
     // Only an operator's purge stops the room from counting towards `rooms.max`.
-    about.has_freed_place |= expired.is_none();
-    let record = draft.edit(vec![(id.to_owned(), Edit::About(about))]);
+    about.is_exempt_from_limit |= expired.is_none();
+    let record = draft.sign_record(vec![(id.to_owned(), Edit::About(about))]);
     insert_own(&mut turn, vec![record]).await?;
     turn.commit().await?;
     Ok(true)
@@ -153,7 +141,6 @@ pub(super) async fn finalize(node: &Node, id: &str, expired: Option<i64>) -> Res
 /// Purges the rooms that were deleted at least `moderation.undo_days` ago. Only time during which the relay ran
 /// counts.
 pub(super) async fn purge_expired(node: &Node) -> Result<(), ServiceError> {
-    // The rooms whose deletion can be undone, each with the time of that deletion.
     let rooms = node.part::<Rooms>().undoable();
     if rooms.is_empty() {
         return Ok(());

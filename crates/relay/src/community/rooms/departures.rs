@@ -12,7 +12,6 @@ use crate::{
     settings::Record,
 };
 
-/// The most edits of one record.
 const EDITS_PER_RECORD: usize = 500;
 
 /// Ends the rooms of those `keys` whose membership the changes end. A ban only suspends it.
@@ -42,7 +41,7 @@ pub(crate) async fn end(
             standing: Standing::Left,
             roles: Vec::new(),
             ended: Some(EndedMembership { at, roles }),
-            dated: person.dated,
+            last_notice_at: person.last_notice_at,
         })
     })
     .await
@@ -62,7 +61,7 @@ pub(crate) async fn reinstate(node: &Node, mut keys: Vec<(PublicKey, i64)>) -> R
             standing: Standing::Member,
             roles: ended.roles,
             ended: None,
-            dated: person.dated,
+            last_notice_at: person.last_notice_at,
         })
     })
     .await?;
@@ -86,15 +85,15 @@ async fn edit(
         for (key, at) in keys.iter().filter(|_| !room.is_damaged && !room.is_purged()) {
             if let Some(mut person) = room.people.get(key).and_then(|person| change(person, *at)) {
                 // Clients go by the newest notice about a key.
-                person.dated = draft.now.max(person.dated.saturating_add(1));
+                person.last_notice_at = draft.now.max(person.last_notice_at.saturating_add(1));
                 edits.push((id.clone(), Edit::Person(key.to_string(), person)));
             }
         }
     }
 
     for edits in edits.chunks(EDITS_PER_RECORD).map(<[_]>::to_vec) {
-        let record = draft.edit(edits.clone());
-        let notices = draft.confirm(&edits, &record);
+        let record = draft.sign_record(edits.clone());
+        let notices = draft.sign_notices(&edits, &record);
         insert_own(turn, [vec![record], notices].concat()).await?;
     }
     draft.finish(turn).await.map(drop)

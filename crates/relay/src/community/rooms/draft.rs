@@ -1,20 +1,11 @@
-//! A *draft* collects the changes of rooms within one write transaction, and signs the relay's events for them
+//! Collects the changes of rooms within one write turn, and signs the relay's records, notices and lists for them
 //! (RELAY-57).
-//!
-//! A *room* is what NIP-29 calls a group. A `Node` is one running relay, and several nodes may share a store. A `Turn`
-//! is a transaction during which all other writers wait. Dropping it rolls it back. The relay signs three types of
-//! events:
-//!
-//! - A *record* is a numbered event with a series of `Edit`s. Every node builds its state of the rooms from the
-//!   records.
-//! - A *list* is a replaceable event that describes a room to clients, such as its metadata or members.
-//! - A *notice* announces to clients that a key was added to a room (kind 9000) or removed (kind 9001).
 //!
 //! A draft copies each room that it changes. The node's own state changes only when the records have been committed, so
 //! a draft whose turn rolls back leaves nothing behind.
 //!
-//! A caller begins a draft, calls `edit` and stores the record that it returns, and then calls `finish` before it
-//! commits. A room is *damaged*, and closed to everybody, if a stored change of it may be lost.
+//! A caller begins a draft, calls [`RoomDraft::sign_record`] and stores the result, and then calls
+//! [`RoomDraft::finish`] before it commits.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,18 +27,16 @@ pub(crate) struct RoomDraft<'n> {
     node: &'n Node,
     /// The rooms before the turn.
     known: &'n Rooms,
-    /// The relay's own keys.
     keys: &'n Keys,
     /// The time at which the draft began, in Unix seconds. It dates the records and lists.
     pub(crate) now: i64,
     /// The rooms that the draft has touched, with its edits applied.
     changed: BTreeMap<String, Arc<Room>>,
-    /// The number of rooms that count towards the configured limit `rooms.max`, including the draft's new ones.
-    pub(crate) rooms: usize,
-    /// The number of the last record.
-    records: u64,
+    /// The number of rooms that count towards `rooms.max`, including the draft's new ones.
+    pub(crate) room_count: usize,
+    last_record_number: u64,
     /// The events that [`finish`](Self::finish) removes from the store.
-    erased: Vec<EventId>,
+    deleted_events: Vec<EventId>,
     /// The rooms whose lists are signed even if they are unchanged, such as hidden ones with a new member.
     renewed: BTreeSet<String>,
 }
@@ -59,16 +48,16 @@ impl<'n> RoomDraft<'n> {
         let keys = node.own_signer().await?.keys();
         let known = node.part::<Rooms>();
         known.read(node).await?;
-        let (rooms, records) = known.sizes();
+
         Ok(Self {
             node,
             known,
             keys,
             now: node.clock.now(),
             changed: BTreeMap::new(),
-            rooms,
-            records,
-            erased: Vec::new(),
+            room_count: known.count_towards_limit(),
+            last_record_number: known.last_record_number(),
+            deleted_events: Vec::new(),
             renewed: BTreeSet::new(),
         })
     }
@@ -79,11 +68,11 @@ impl<'n> RoomDraft<'n> {
     }
 
     /// Adds a room to the draft, so that [`finish`](Self::finish) checks its lists, and returns the draft's copy. An
-    /// unknown id creates an empty room, and counts it in `rooms`.
+    /// unknown id creates an empty room.
     pub(crate) fn touch(&mut self, id: &str) -> &mut Arc<Room> {
         self.changed.entry(id.to_owned()).or_insert_with(|| {
             let known = self.known.get(id);
-            self.rooms += usize::from(known.is_none());
+            self.room_count += usize::from(known.is_none());
             known.unwrap_or_default()
         })
     }
@@ -95,12 +84,12 @@ impl<'n> RoomDraft<'n> {
 
     /// Applies edits, and returns their record. The record must be stored before every event that depends on
     /// the edits.
-    pub(crate) fn edit(&mut self, edits: Edits) -> Arc<Event> {
+    pub(crate) fn sign_record(&mut self, edits: Edits) -> Arc<Event> {
         self.record(edits, None)
     }
 
-    /// Like [`edit`](Self::edit), for a repair. It reopens the damaged rooms that the edits name. `lost` is the number
-    /// of records that were ever lost. The new record stores that number, to declare those losses repaired.
+    /// Like [`sign_record`](Self::sign_record), for a repair. It reopens the damaged rooms that the edits name. `lost`
+    /// is the number of records that were ever lost, which the new record declares repaired.
     pub(super) fn repair(&mut self, edits: Edits, lost: u64) -> Arc<Event> {
         for (id, _) in &edits {
             Arc::make_mut(self.touch(id)).is_damaged = false;
@@ -110,16 +99,15 @@ impl<'n> RoomDraft<'n> {
 
     /// Signs the next record, and applies its edits to the draft.
     fn record(&mut self, edits: Edits, lost: Option<u64>) -> Arc<Event> {
-        self.records += 1;
-        let record = record(self.keys, self.records, lost, &edits, self.now);
+        self.last_record_number += 1;
+        let record = record(self.keys, self.last_record_number, lost, &edits, self.now);
 
         for (id, edit) in edits {
-            if let Edit::Erase(erased) = &edit {
-                self.erased.extend(EventId::from_hex(erased));
+            if let Edit::Erase(deleted_events) = &edit {
+                self.deleted_events.extend(EventId::from_hex(deleted_events));
             }
 
-            // Only members can read the lists of a hidden room. If this edit makes a non-member (`Rank::Stranger`) a
-            // member, the lists are signed again, so that they are sent to the new member.
+            // Only members can read the lists of a hidden room, so they are signed again for a new member.
             if let Edit::Person(key, person) = &edit
                 && let Some((key, room)) = PublicKey::from_hex(key).zip(self.get(&id))
                 && room.is(Flag::Hidden)
@@ -134,11 +122,11 @@ impl<'n> RoomDraft<'n> {
         Arc::new(record)
     }
 
-    /// Signs a notice for each edit of a member, with the date that the edit gives (`dated`). `cause` is the event that
-    /// led to the edits, such as a moderator's request. If it already has the notice's kind and date, it serves as the
-    /// notice, and none is signed.
-    pub(crate) fn confirm(&self, edits: &Edits, cause: &Event) -> Vec<Arc<Event>> {
-        let confirm = |(id, edit): &(String, Edit)| {
+    /// Signs a *notice* for each edit of a member: a `PUT_USER` or `REMOVE_USER`. Clients learn a key's membership from
+    /// the newest notice about it. If `cause`, the event that led to the edits, already has the notice's kind and date,
+    /// it serves as the notice.
+    pub(crate) fn sign_notices(&self, edits: &Edits, cause: &Event) -> Vec<Arc<Event>> {
+        let notice = |(id, edit): &(String, Edit)| {
             let Edit::Person(key, person) = edit else {
                 return None;
             };
@@ -149,10 +137,10 @@ impl<'n> RoomDraft<'n> {
             };
             // The tags are `["h", room]` and `["p", key, roles…]`.
             let tags = [tag(["h", id]), [tag(["p", key]), person.roles.clone()].concat()];
-            ((kind, person.dated) != (cause.kind(), cause.created_at()))
-                .then(|| Arc::new(self.keys.sign(kind, person.dated, &tags, "")))
+            ((kind, person.last_notice_at) != (cause.kind(), cause.created_at()))
+                .then(|| Arc::new(self.keys.sign(kind, person.last_notice_at, &tags, "")))
         };
-        edits.iter().filter_map(confirm).collect()
+        edits.iter().filter_map(notice).collect()
     }
 
     /// Removes the erased events, and replaces each stored list that differs from its room in the draft. Returns the
@@ -164,7 +152,6 @@ impl<'n> RoomDraft<'n> {
             return Ok(Vec::new());
         }
 
-        // Read the stored lists of the touched rooms. A list's `d` tag is its room's id.
         let own: PublicKey = self.keys.public();
         let filter = Filter::default()
             .kinds(ROOM_LISTS)
@@ -177,13 +164,12 @@ impl<'n> RoomDraft<'n> {
                 .get(list.identifier())
                 .is_some_and(|room| room.about.is_deleted)
         };
-        self.erased
+        self.deleted_events
             .extend(signed.events().filter(is_deleted).map(Event::id));
-        if !self.erased.is_empty() {
-            turn.delete(self.erased).await?;
+        if !self.deleted_events.is_empty() {
+            turn.delete(self.deleted_events).await?;
         }
 
-        // Compute the lists that the rooms should have, and sign those that are not stored yet or must be renewed.
         let mut lists: Vec<_> = self
             .changed
             .iter()

@@ -1,8 +1,4 @@
 //! Reads stored events together with their audiences.
-//!
-//! A *room* is what NIP-29 calls a group. An event's *audience* is the room under which the store files it: the
-//! room in its `h` tag, or else the room of the event that it replies to. Public events have no audience. A *reach*
-//! says whether a query looks at the public events, and at the events of which rooms.
 
 use esker_events_api::{
     Error, EventStore, Pager, Query,
@@ -15,22 +11,20 @@ use super::rooms_of;
 /// The events of a room with their audiences, a page at a time.
 pub(crate) struct RoomEvents<'s> {
     store: &'s dyn EventStore,
-    /// The room's id.
     id: &'s str,
     /// The remaining queries, with the next one at the end.
     queries: Vec<(Pager, Reaches)>,
 }
 
 impl<'s> RoomEvents<'s> {
-    /// Prepares the queries for the room `id`. They are *unbudgeted*: each page gets the store's whole time limit for a
-    /// query, because a room may have any number of events.
+    /// Prepares the queries for the room `id`. Each page gets the store's whole time limit for a query, because a room
+    /// may have any number of events.
     pub(crate) fn new(store: &'s dyn EventStore, id: &'s str) -> Self {
         // Events from before the store assigned audiences are found only by their tag.
         let tagged = Query::new([Filter::default().tag('h', [id])]);
         let mut queries = vec![(Pager::unbudgeted(tagged), [Reach::PUBLIC].into())];
         if store.audiences().is_some() {
-            // The events that are filed under the room, including replies without the tag. `false` leaves out
-            // public events.
+            // The events that are filed under the room, including replies without the tag.
             let own = Among::Named([Name::Room(id).into()].into_iter().collect());
             let pager = Pager::unbudgeted(Query::new([Filter::default()]));
             queries.push((pager, [Reach::new(false, own)].into()));

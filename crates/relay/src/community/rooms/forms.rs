@@ -1,17 +1,10 @@
 //! The forms with which the relay's admins add and remove members, revoke codes, and delete and adopt rooms (RELAY-114).
 //!
-//! A *room* is what NIP-29 calls a group. A *code* is an invite to a room. To *adopt* is to make a room for stored
-//! events that name a room which does not exist.
-//!
 //! A room can be deleted in two ways:
 //!
 //! - If the room's own admin deletes it, its events are only hidden. The deletion can be undone until the room is
-//!   *purged*. The room still counts towards the limit `rooms.max`, until an admin of the relay purges it or *frees its
-//!   place*.
+//!   purged. The room still counts towards `rooms.max`, until an admin of the relay purges it or exempts it.
 //! - If an admin of the relay deletes it with these forms, it is purged at once.
-//!
-//! The *console* is the relay's web interface for operators, and `Console` is one request to it. `foreign` renders text
-//! that somebody else wrote, isolated so that it cannot reorder the text around it.
 
 use axum::body::Bytes;
 use esker_dashboard::internal::Notice;
@@ -98,7 +91,6 @@ pub(super) async fn deleted(console: &Console, ids: &[String]) -> Result<Markup,
     let mut items = Vec::new();
     for id in shown {
         let room = console.site.node.part::<Rooms>().get(id).unwrap_or_default();
-        // While the deletion can be undone, `due` is a text that says when the events will be deleted.
         let due = match room.undoable_since() {
             Some(since) => Some(deadline(&console.site.node, since).await?),
             None => None,
@@ -111,7 +103,7 @@ pub(super) async fn deleted(console: &Console, ids: &[String]) -> Result<Markup,
                     (form("undelete", &html! { (hidden("id", id)) button { "Undo the deletion" } }))
                     (form("ask-purge", &html! { (hidden("id", id)) button.danger { "Purge…" } }))
                 }
-                @if !room.about.has_freed_place { (form("delete", &html! { (hidden("id", id)) button { "Free its place" } })) }
+                @if !room.about.is_exempt_from_limit { (form("delete", &html! { (hidden("id", id)) button { "Free its place" } })) }
             }
             @if let Some(due) = due { div.small { "Its events will be deleted " (due) "." } }
         });
@@ -228,7 +220,7 @@ async fn change_room(console: &Console, id: &str, action: &str, form: &[u8]) -> 
     let is_repeat = room.as_ref().is_some_and(|room| match action {
         "undelete" => !room.about.is_deleted,
         "purge" => room.about.is_deleted && room.undoable_since().is_none(),
-        "delete" => room.about.is_deleted && room.about.has_freed_place,
+        "delete" => room.about.is_deleted && room.about.is_exempt_from_limit,
         "revoke" => room.invites.values().all(|known| *known != code),
         "adopt" => {
             room.about.adopted_at.is_some() && admin.as_ref().is_ok_and(|key| room.rank(key) == Rank::Admin)

@@ -4,14 +4,8 @@
 //! relay's lists. Each record is stored right before the event that causes it. If the store refuses either of
 //! the two, the whole turn fails, so the state never differs from the events.
 //!
-//! A *room* is what NIP-29 calls a group. A *turn* (write turn) is a transaction during which all other writers
-//! wait. Dropping it rolls it back. A *record* is a numbered event in which the relay signs a change of its rooms,
-//! as a list of edits. A *list* is a replaceable event in which the relay describes a room to clients, such as its
-//! metadata or members. A *notice* is an event that announces that a key was added to a room (kind 9000) or removed
-//! (kind 9001). A *withdrawal* is a deletion request (NIP-09) or a request to vanish (NIP-62).
-//!
-//! `Request::decide` holds the rules, and returns the edits that an event makes. This file fetches what it needs,
-//! and applies the edits to a `RoomDraft`, so each event of a batch sees the changes of those before it.
+//! [`RoomRequest::decide`] holds the rules, and returns the edits that an event makes. This file fetches what it needs,
+//! and applies the edits to a [`RoomDraft`], so each event of a batch sees the changes of those before it.
 
 use std::{
     collections::{HashMap, HashSet, hash_map::Entry},
@@ -23,7 +17,9 @@ use esker_events::Turn;
 use esker_events_api::{Outcome, Refused};
 use esker_nostr::{Event, EventFields, EventId, Filter, PublicKey, kind};
 
-use super::{Edits, Request, RoomDraft, Rooms, events, may_create, permissions::evidence, room_of};
+use super::{
+    Edits, RoomDraft, RoomRequest, Rooms, events, may_create, permissions::evidence_filters, room_of,
+};
 use crate::{
     handlers::{Handled, Handler, HandlerError, Incoming},
     kinds::{
@@ -69,7 +65,7 @@ impl Handler for RoomHandler {
         turn: &'a mut Turn<'_>,
         events: &'a [Incoming],
     ) -> BoxFuture<'a, Result<Vec<Handled>, HandlerError>> {
-        Box::pin(async move { RoomBatch::begin(node, turn).await?.run(turn, events).await })
+        Box::pin(async move { RoomBatch::begin(node, turn).await?.handle_all(turn, events).await })
     }
 }
 
@@ -87,12 +83,12 @@ pub(super) async fn handle_own(
         event: Arc::new(event),
         client: None,
     };
-    Ok(batch.run(turn, &[incoming]).await?.remove(0))
+    Ok(batch.handle_all(turn, &[incoming]).await?.remove(0))
 }
 
 /// False for a stored event that has expired, or that a ban is about to hide.
 pub(super) fn is_in_force(settings: &Settings, event: &Event, now: i64) -> bool {
-    settings.hides(event).is_none() && event.expiration().is_none_or(|end| end > now)
+    settings.ban_hiding(event).is_none() && event.expiration().is_none_or(|end| end > now)
 }
 
 /// The events of one write turn, and the decisions about them so far.
@@ -100,8 +96,7 @@ struct RoomBatch<'n> {
     node: &'n Node,
     settings: Arc<Settings>,
     draft: RoomDraft<'n>,
-    /// True if the disk is full.
-    is_full: bool,
+    is_disk_full: bool,
     /// True if the relay has signed the events for an operator. They then have an admin's rights.
     is_own: bool,
     /// The events to insert, including the relay's records and notices.
@@ -111,7 +106,14 @@ struct RoomBatch<'n> {
     withdrawn: HashSet<(PublicKey, EventId)>,
     /// A cache of query results. A turn does not see its own writes, so each result is valid for the whole
     /// batch.
-    stored: HashMap<Filter, Vec<Arc<Event>>>,
+    query_cache: HashMap<Filter, Vec<Arc<Event>>>,
+}
+
+/// An event that a batch has accepted.
+struct QueuedEvent {
+    /// Its index in [`RoomBatch::accepted`].
+    position: usize,
+    changes_room: bool,
 }
 
 impl<'n> RoomBatch<'n> {
@@ -120,18 +122,20 @@ impl<'n> RoomBatch<'n> {
             draft: RoomDraft::begin(node, turn).await?,
             node,
             settings: node.snapshot(),
-            is_full: node.was_full(),
+            is_disk_full: node.was_full(),
             is_own: false,
             accepted: Vec::new(),
             withdrawn: HashSet::new(),
-            stored: HashMap::new(),
+            query_cache: HashMap::new(),
         })
     }
 
-    /// Decides about each event, stores the accepted ones, updates the lists, and returns an answer for each event.
-    async fn run(mut self, turn: &mut Turn<'_>, events: &[Incoming]) -> Result<Vec<Handled>, HandlerError> {
-        // Each decision is the reason for a refusal, or the event's position in `accepted` and whether it changes a
-        // room.
+    /// Decides about each event, stores the accepted ones, and updates the lists.
+    async fn handle_all(
+        mut self,
+        turn: &mut Turn<'_>,
+        events: &[Incoming],
+    ) -> Result<Vec<Handled>, HandlerError> {
         let mut decisions = Vec::with_capacity(events.len());
         for Incoming { event, .. } in events {
             let decision = self.decide(turn, event).await?;
@@ -139,12 +143,15 @@ impl<'n> RoomBatch<'n> {
         }
 
         let outcomes = turn.insert_verified(self.accepted.clone()).await?;
-        let mut answers = Vec::with_capacity(events.len());
+        let mut handled = Vec::with_capacity(events.len());
         for (index, decision) in decisions.into_iter().enumerate() {
-            answers.push(match decision {
+            handled.push(match decision {
                 // The store has refused an event whose record is already written, for example because its author
                 // has deleted it. The error rolls the turn back, and the relay handles the other events again.
-                Ok((position, true)) if outcomes[position] != Outcome::Stored => {
+                Ok(QueuedEvent {
+                    position,
+                    changes_room: true,
+                }) if outcomes[position] != Outcome::Stored => {
                     return Err(Box::new(Refused {
                         index,
                         outcome: outcomes[position].clone(),
@@ -152,10 +159,12 @@ impl<'n> RoomBatch<'n> {
                 }
                 // A request to join that changes nothing is stored for the moderators, but NIP-29 demands a
                 // refusal.
-                Ok((_, false)) if events[index].event.kind() == JOIN_ROOM => {
-                    Handled::Refused(Request::pending(&events[index].event).into())
+                Ok(QueuedEvent {
+                    changes_room: false, ..
+                }) if events[index].event.kind() == JOIN_ROOM => {
+                    Handled::Refused(RoomRequest::pending(&events[index].event).into())
                 }
-                Ok((position, _)) => Handled::Inserted(outcomes[position].clone()),
+                Ok(QueuedEvent { position, .. }) => Handled::Inserted(outcomes[position].clone()),
                 Err(reason) => Handled::Refused(reason.into()),
             });
         }
@@ -166,19 +175,16 @@ impl<'n> RoomBatch<'n> {
             return Err("the store refused the record of a room's change".into());
         }
 
-        // Remove the events that moderators have deleted, and sign the lists that have changed.
         self.draft.finish(turn).await?;
-        Ok(answers)
+        Ok(handled)
     }
 
-    /// Queues an event with its record and notices. Returns the event's index in `accepted`, and whether it
-    /// changes a room.
-    fn accept(&mut self, event: &Arc<Event>, edits: Edits) -> (usize, bool) {
-        // `confirm` signs the notices for changed memberships. `edit` applies the edits, and returns their record.
-        let notices = self.draft.confirm(&edits, event);
-        let changes = !edits.is_empty();
-        if changes {
-            self.accepted.push(self.draft.edit(edits));
+    /// Queues an event with its record and notices.
+    fn accept(&mut self, event: &Arc<Event>, edits: Edits) -> QueuedEvent {
+        let notices = self.draft.sign_notices(&edits, event);
+        let changes_room = !edits.is_empty();
+        if changes_room {
+            self.accepted.push(self.draft.sign_record(edits));
         }
 
         if event.kind() == kind::DELETION {
@@ -189,10 +195,12 @@ impl<'n> RoomBatch<'n> {
         let position = self.accepted.len();
         self.accepted.push(Arc::clone(event));
         self.accepted.extend(notices);
-        (position, changes)
+        QueuedEvent {
+            position,
+            changes_room,
+        }
     }
 
-    /// Returns the edits that an event makes, or the reason for refusing it.
     async fn decide(
         &mut self,
         turn: &mut Turn<'_>,
@@ -204,25 +212,25 @@ impl<'n> RoomBatch<'n> {
             event.kind(),
             REMOVE_USER | EDIT_METADATA | DELETE_EVENT | DELETE_ROOM | LEAVE_ROOM
         );
-        if self.is_full && !moderates && !is_withdrawal(event.kind()) {
+        if self.is_disk_full && !moderates && !is_withdrawal(event.kind()) {
             return Ok(Err(PrefixedReason::error("the disk is full")));
         }
 
-        let targets = self.evidence(event).await?;
+        let evidence = self.evidence(event).await?;
         let rules = &self.settings.rules;
-        let request = Request {
+        let request = RoomRequest {
             event,
             rooms: &|id| self.draft.get(id),
-            is_operator: self.is_own || self.settings.is_admin(Operator::Key(event.pubkey())),
+            is_relay_admin: self.is_own || self.settings.is_admin(Operator::Key(event.pubkey())),
             keeps_private: rules.keeps_rooms_private,
-            max_age: rules.room_max_age_secs,
-            targets: &targets,
+            max_age_secs: rules.room_max_age_secs,
+            evidence: &evidence,
             now: self.draft.now,
         };
         let decision = if rules.has_rooms || self.is_own {
             request.decide()
         } else {
-            Err(PrefixedReason::blocked(Request::SWITCHED_OFF))
+            Err(PrefixedReason::blocked(RoomRequest::SWITCHED_OFF))
         };
 
         Ok(match (decision, room_of(event)) {
@@ -241,9 +249,10 @@ impl<'n> RoomBatch<'n> {
     /// Returns the other events that the decision about `event` depends on, including those of this batch. Examples are
     /// the events that a moderator wants to delete, and the invite whose code a request to join presents.
     async fn evidence(&mut self, event: &Event) -> Result<Vec<Arc<Event>>, HandlerError> {
-        // `permissions::evidence` returns the filters for those events. An ordinary message needs none.
         let room = room_of(event).and_then(|id| Some((id, self.draft.get(id)?)));
-        let filters = room.map_or_else(Vec::new, |(id, room)| evidence(event, id, &room, self.draft.now));
+        let filters = room.map_or_else(Vec::new, |(id, room)| {
+            evidence_filters(event, id, &room, self.draft.now)
+        });
 
         // The store does not show this batch's events yet, so they are matched in memory. `take_while` skips that scan
         // if there are no filters.
@@ -252,10 +261,9 @@ impl<'n> RoomBatch<'n> {
         let mut events: Vec<_> = fresh.filter(is_wanted).cloned().collect();
 
         for filter in filters {
-            let stored = match self.stored.entry(filter) {
+            let stored = match self.query_cache.entry(filter) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(new) => {
-                    // An event's audience is the room under which the store has filed it.
                     let found = events::with_audiences(&*self.node.store, new.key().clone()).await?;
                     new.insert(found.into_iter().map(Arc::new).collect())
                 }
@@ -286,7 +294,7 @@ impl<'n> RoomBatch<'n> {
                 "you may not create groups on this relay",
             )));
         }
-        if self.draft.rooms >= most {
+        if self.draft.room_count >= most {
             let detail = format!("this relay hosts at most {most} groups");
             return Ok(Some(PrefixedReason::blocked(detail)));
         }
@@ -294,7 +302,9 @@ impl<'n> RoomBatch<'n> {
         // Refuse an id that stored events already name, for example from before the relay hosted rooms. The creator
         // would otherwise become the admin of those events.
         let earlier = turn.query([Filter::default().tag('h', [id]).limit(1)]).await?;
-        Ok(earlier.first().map(|_| PrefixedReason::duplicate(Request::TAKEN)))
+        Ok(earlier
+            .first()
+            .map(|_| PrefixedReason::duplicate(RoomRequest::TAKEN)))
     }
 }
 

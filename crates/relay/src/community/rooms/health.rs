@@ -1,7 +1,5 @@
-//! Collects the lines of the health report about hidden events of rooms (NIP-29 groups).
-//!
-//! Events are hidden if they name a room that does not exist (`orphans`), if they are replies that wait for a
-//! missing parent which may be private (`held`), or if their room is deleted (`deletion`).
+//! Collects the lines of the health report about hidden events of rooms: orphans, held replies, and the events of
+//! deleted rooms.
 
 use crate::{finding::Finding, node::Node, services::ServiceError};
 

@@ -1,12 +1,8 @@
 //! The maintenance of held replies: their authors, their release when a public parent arrives, and their line
 //! in the health report (RELAY-156, 157).
 //!
-//! A reply is *held* while its parent is missing and may belong to a private room. Only its author can read
-//! it.
-//!
-//! A *room* is what NIP-29 calls a group. The *leader* is the one node of a relay that does the shared background
-//! work. It makes *passes* through the held replies, and moves each one whose parent has arrived to the parent's
-//! room, or makes it public.
+//! The leader makes passes through the held replies, and moves each one whose parent has arrived to the parent's room,
+//! or makes it public.
 
 use std::{
     collections::HashSet,
@@ -129,7 +125,6 @@ impl HeldAuthors {
     }
 }
 
-/// Returns the background service that makes the passes on the leader.
 pub(crate) fn service() -> Service {
     Service::on_leader("held replies", settle)
 }

@@ -1,13 +1,7 @@
 //! Derives the state of a room that moves in from another relay, from that relay's lists and moderation
 //! events (RELAY-60).
 //!
-//! A *room* is what NIP-29 calls a group. A *list* is a replaceable event in which that relay describes the room:
-//! its metadata, admins, members or pins. The moderation events add a member (`PUT_USER`, kind 9000), remove one
-//! (`REMOVE_USER`, 9001), or delete an event. The first two are also called *notices*.
-//!
-//! The result is a series of `Edit`s, the changes from which this relay builds a room. It has a `Participant` for each
-//! key. A key's *standing* is `Member`, `Left` or `Removed`. A key that has left may join again, but only a moderator
-//! can bring back a removed one. `dated` is the date of the newest notice about the key, or 0 without one.
+//! The result is the [`Edit`]s from which this relay builds the room. A key without any notice gets the date 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +28,7 @@ pub(crate) struct RoomImport<'m> {
 
 impl RoomImport<'_> {
     /// Returns the newest list of a kind that the other relay has signed.
-    fn list(&self, kind: u16) -> Option<&Event> {
+    fn newest_list(&self, kind: u16) -> Option<&Event> {
         let mut events = self.events.iter().rev();
         events.find(|event| event.kind() == kind && event.pubkey() == self.origin)
     }
@@ -42,7 +36,7 @@ impl RoomImport<'_> {
     /// Returns the keys whose moderation counts: the other relay's, its listed admins, and every key that
     /// once got a role from one of those.
     pub(crate) fn moderators(&self) -> BTreeSet<PublicKey> {
-        let listed = self.list(ROOM_ADMINS).into_iter().flat_map(keys);
+        let listed = self.newest_list(ROOM_ADMINS).into_iter().flat_map(keys);
         let mut moderators: BTreeSet<_> = listed.chain([self.origin]).collect();
 
         // A moderator may have appointed others, so the search repeats until it finds no new key.
@@ -67,7 +61,7 @@ impl RoomImport<'_> {
 
     /// Returns the keys that clients regard as members: the newest notice about each adds it, whoever signed that
     /// notice. The caller publishes a removal for those that are not members after the import.
-    pub(crate) fn seeming_members(&self) -> BTreeSet<&str> {
+    pub(crate) fn members_by_notices(&self) -> BTreeSet<&str> {
         let mut newest = BTreeMap::new();
         for event in self
             .events
@@ -92,7 +86,7 @@ impl RoomImport<'_> {
     /// The standings come from three sources, in this order: the moderators' events, the list of members, and the list
     /// of admins.
     pub(crate) fn edits(&self) -> Result<Vec<Edit>, String> {
-        let list = |kind| self.list(kind);
+        let list = |kind| self.newest_list(kind);
         let moderators = self.moderators();
         let unreadable = |what| {
             format!("the relay did not send the group's {what}; if the group is private, use a member's key")
@@ -115,15 +109,15 @@ impl RoomImport<'_> {
         })];
 
         let mut people: BTreeMap<PublicKey, Participant> = BTreeMap::new();
-        let person = |standing, dated| Participant {
+        let person = |standing, last_notice_at| Participant {
             ended: None,
             standing,
             roles: Vec::new(),
-            dated,
+            last_notice_at,
         };
         // The other relay signs a `REMOVE_USER` when somebody leaves, but may also sign one to repeat a moderator's
         // removal. To tell the two apart, this map has the time of each moderator's removal that is still in force.
-        let mut removals = BTreeMap::new();
+        let mut moderators_removals = BTreeMap::new();
 
         // Replay the moderators' events by time. The order within a second is unknown, so a removal counts as the later
         // event.
@@ -137,25 +131,27 @@ impl RoomImport<'_> {
             let kind = event.kind();
             let time = event.created_at();
             if kind == DELETE_EVENT {
-                // `Erase` blocks the deleted event permanently.
                 edits.extend(values(event, "e").map(|id| Edit::Erase(id.to_owned())));
             }
             for key in keys(event) {
                 let standing = match kind {
                     PUT_USER => {
                         // An addition in a later second ends a moderator's removal.
-                        if removals.get(&key).is_some_and(|removed| *removed < time) {
-                            removals.remove(&key);
+                        if moderators_removals
+                            .get(&key)
+                            .is_some_and(|removed| *removed < time)
+                        {
+                            moderators_removals.remove(&key);
                         }
                         Standing::Member
                     }
                     // A moderator has removed the key.
                     REMOVE_USER if event.pubkey() != self.origin => {
-                        removals.insert(key, time);
+                        moderators_removals.insert(key, time);
                         Standing::Removed
                     }
                     // The other relay repeats a moderator's removal.
-                    REMOVE_USER if removals.contains_key(&key) => Standing::Removed,
+                    REMOVE_USER if moderators_removals.contains_key(&key) => Standing::Removed,
                     // The other relay announces that the key has left.
                     REMOVE_USER => Standing::Left,
                     // Other kinds change no membership.
@@ -173,7 +169,7 @@ impl RoomImport<'_> {
             // its `d` tag.
             if (1..TAGS_MAX - 1).contains(&listed.len()) {
                 for (_, omitted) in people.iter_mut().filter(|(key, _)| !listed.contains(key)) {
-                    if omitted.standing == Standing::Member && omitted.dated < members.created_at() {
+                    if omitted.standing == Standing::Member && omitted.last_notice_at < members.created_at() {
                         *omitted = person(Standing::Left, members.created_at());
                     }
                 }
@@ -182,7 +178,7 @@ impl RoomImport<'_> {
             // A listed key is a member, unless its last notice is at least as new as the list.
             for key in keys(members) {
                 let known = people.entry(key).or_insert_with(|| person(Standing::Member, 0));
-                if known.dated < members.created_at() {
+                if known.last_notice_at < members.created_at() {
                     known.standing = Standing::Member;
                 }
             }

@@ -1,16 +1,14 @@
 //! Rebuilds the rooms from all their records, and closes the rooms that a damaged or missing record may have
 //! changed (RELAY-101).
 //!
-//! A *room* is what NIP-29 calls a group. To *close* a room is to mark it as damaged, so that nobody reads or writes in
-//! it. That is the safe choice, because a lost record may have removed a member or made the room private.
+//! To *close* a room is to mark it as damaged. That is the safe choice, because a lost record may have removed a member
+//! or made the room private.
 //!
-//! A *record* is an event in which the relay has signed one change of its rooms, as a JSON array of room ids with their
-//! edits. Records are numbered from 1 without gaps, and the id of each is its checksum. So the number of *lost*
-//! records, which are damaged or missing, is the highest number minus the records that can be applied. A repair
-//! (`esker check --repair`) writes a record that accepts the losses so far. Only *unrepaired* losses close rooms.
+//! Records are numbered from 1 without gaps, and the id of each is its checksum. So the number of lost records is the
+//! highest number minus the records that can be applied. A repair writes a record that accepts the losses so far, and
+//! only later losses close rooms.
 //!
-//! A *list* is a replaceable event in which the relay describes a room to clients, such as its metadata or members. A
-//! room's lists commit with its records, so a stored list that differs from the rebuilt room shows that this room has
+//! A room's lists commit with its records, so a stored list that differs from the rebuilt room shows that this room has
 //! lost a record.
 
 use std::{
@@ -98,8 +96,8 @@ async fn replay(store: &dyn EventStore, own: PublicKey, stored_records: u64) -> 
     Ok(state)
 }
 
-/// Marks each room that a lost record may have changed as damaged, so that nobody reads or writes in it.
-/// `damaged` has the store's damaged events of any kind, with their offsets.
+/// Marks each room that a lost record may have changed as damaged. `damaged` has the store's damaged events of any
+/// kind, with their offsets.
 fn close_rooms(state: &mut RoomsState, lists: &SignedLists, damaged: Vec<(i64, Bytes)>) {
     // A damaged record may still show which rooms it has changed.
     let mut named = HashSet::new();

@@ -1,17 +1,6 @@
 //! The actions of the relay's operators in rooms, from the console or a terminal (RELAY-114).
 //!
-//! A *room* is what NIP-29 calls a group. `node.part::<Rooms>()` is this process's view of all rooms, and `room.about`
-//! has a room's metadata and its state of deletion. An *invite* is an event with a *code*, which lets its holder join.
-//! A deleted room keeps its events, hidden, and can be brought back until it is *purged*. To *free its place* is to
-//! stop counting it towards the limit `rooms.max`.
-//!
-//! Each change is made in a *turn*, a transaction during which all other writers wait. `begin_short` begins one, and
-//! dropping it rolls it back. The relay stores a change as events that it signs itself, and `insert_own` inserts them.
-//! A `RoomDraft` collects the edits of one turn, and makes these events:
-//!
-//! - `edit` returns a *record*, a numbered event with the edits, from which every process builds its view.
-//! - `confirm` returns the *notices*, which announce that a key was added to a room (kind 9000) or removed (kind 9001).
-//! - `finish` signs the outdated *lists*, the replaceable events that describe a room's metadata or members to clients.
+//! Each action is one write turn, in which the relay signs the events that a room's admin would send.
 
 use std::sync::Arc;
 
@@ -124,17 +113,15 @@ pub(crate) async fn invites(node: &Node, id: &str) -> Result<Vec<(String, Event)
     let stored = node.store.query([filter].into()).await?;
     let settings = node.settings();
     let events = stored.into_iter().flat_map(Event::from_canonical);
-    // Leave out the invites that have expired, or that a ban hides.
     let in_force = events.filter(|event| handler::is_in_force(&settings, event, node.clock.now()));
     Ok(in_force
-        .filter_map(|event| Some((room.code_of(&event)?.clone(), event)))
+        .filter_map(|event| Some((room.valid_code_of(&event)?.clone(), event)))
         .collect())
 }
 
 /// Revokes every invite with a code, including one that is hidden by a ban and could come back.
 pub(crate) async fn revoke(node: &Node, id: &str, code: &str) -> Result<(), ChangeError> {
     let room = room(node, id).await?;
-    // `room.invites` maps the id of each invite to its code.
     let invites = room.invites.iter().filter(|(_, known)| *known == code);
     let tags: Tags = invites.map(|(id, _)| tag(["e", &id.to_string()])).collect();
     if tags.is_empty() {
@@ -149,30 +136,28 @@ pub(crate) async fn revoke(node: &Node, id: &str, code: &str) -> Result<(), Chan
     Ok(())
 }
 
-/// Deletes and purges a room, so that it no longer counts towards `rooms.max`. If the room's admin has
-/// already deleted it, this only frees its place, and the deletion can still be undone.
+/// Deletes and purges a room, so that it no longer counts towards `rooms.max`. If the room's admin has already deleted
+/// it, this only exempts it from that limit, and the deletion can still be undone.
 pub(crate) async fn delete(node: &Node, id: &str) -> Result<(), ChangeError> {
     if !room(node, id).await?.about.is_deleted {
         act_as_admin(node, id, DELETE_ROOM, Tags::new()).await?;
-        // This purges the room. `None` marks an operator's purge, which does not wait for the undo period.
         return deletion::finalize(node, id, None).await.map(drop);
     }
 
     let mut turn = node.begin_short().await?;
     let mut draft = RoomDraft::begin(node, &mut turn).await?;
-    // The room was deleted already, so only its place is left to free. Check again within the turn, because another
-    // writer may have changed the room.
+    // Check again within the turn, because another writer may have changed the room.
     let mut about = draft.get(id).unwrap_or_default().about.clone();
     if !about.is_deleted {
         return Err(invalid("the room was brought back meanwhile"));
     }
-    if std::mem::replace(&mut about.has_freed_place, true) {
+    if std::mem::replace(&mut about.is_exempt_from_limit, true) {
         return Err(invalid("the room is already deleted"));
     }
 
     insert_own(
         &mut turn,
-        vec![draft.edit(vec![(id.to_owned(), Edit::About(about))])],
+        vec![draft.sign_record(vec![(id.to_owned(), Edit::About(about))])],
     )
     .await?;
     Ok(turn.commit().await?)
@@ -215,7 +200,6 @@ pub(crate) async fn adopt(
     let flags = [Flag::Private, Flag::Restricted, Flag::Closed]
         .into_iter()
         .filter(|_| !is_public);
-    // The metadata has each flag as a tag with only a name, such as `["private"]`.
     let flags = flags.map(|flag| tag([Flag::NAMES[flag as usize]]));
     let about = Description {
         metadata: [tag(["name", id])].into_iter().chain(flags).collect(),
@@ -225,7 +209,7 @@ pub(crate) async fn adopt(
     let person = Participant {
         standing: Standing::Member,
         roles: vec![ADMIN.into()],
-        dated: draft.now,
+        last_notice_at: draft.now,
         ended: None,
     };
 
@@ -234,8 +218,8 @@ pub(crate) async fn adopt(
         .into_iter()
         .chain(super::adoption::erasures(node, id, admin).await?);
     let edits: Vec<_> = edits.map(|edit| (id.to_owned(), edit)).collect();
-    let record = draft.edit(edits.clone());
-    let notices = draft.confirm(&edits, &record);
+    let record = draft.sign_record(edits.clone());
+    let notices = draft.sign_notices(&edits, &record);
 
     insert_own(&mut turn, [vec![record], notices].concat()).await?;
     draft.finish(&mut turn).await?;

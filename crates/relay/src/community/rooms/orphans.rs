@@ -1,13 +1,8 @@
 //! Finds *orphaned* events: stored events that are hidden because their `h` tag names no room of this relay
 //! (RELAY-172).
 //!
-//! Each *node*, one running instance of the relay, scans for them in a background `Service`. It keeps the counts in
-//! memory, for the operators' web console and the health report.
-//!
-//! A *room* is what NIP-29 calls a group. An event's *audience* is the room under which the store files it: the
-//! room in its `h` tag, or else the room of the event that it answers. An operator can *adopt* orphaned events by
-//! making a room with their id. A *withdrawal*, which is a deletion request or a request to vanish, never counts as
-//! orphaned.
+//! Each node scans for them in the background, and keeps the counts in memory for the console and the health report. An
+//! operator can adopt orphaned events by making a room with their id. A withdrawal never counts as orphaned.
 
 use std::{
     cmp::Reverse,
@@ -45,9 +40,7 @@ const CHECK: &str = "orphaned events";
 
 /// The most room ids in the result of a scan.
 const MAX_IDS: usize = 10_000;
-/// The most ids that the operators' web console shows.
 const IDS_IN_CONSOLE: usize = 50;
-/// The most ids that the health report names.
 const IDS_IN_REPORT: usize = 5;
 
 /// The most room ids in one query of a recount.
@@ -75,7 +68,7 @@ pub(super) struct Orphans {
 fn missing_room(rooms: &Rooms, event: &impl EventFields) -> Option<String> {
     let id = event.audience()?;
     // The id must have a length that a room can have. The event must name it in an `h` tag of its own, and not only
-    // have inherited it as an answer.
+    // have inherited it.
     let is_orphaned = rooms.get(&id).is_none()
         && (1..=ID_BYTES).contains(&id.len())
         && !is_withdrawal(event.kind())
@@ -113,8 +106,7 @@ async fn count_among(node: &Node, parts: Vec<Among>) -> Result<Vec<(String, u64)
     let mut counts = BTreeMap::<String, u64>::new();
 
     for part in parts {
-        // A `Reach` selects events by their audience, and `false` leaves out those without one. The store may return
-        // further events, so each one is checked against the reach below.
+        // The store may return events beyond this reach, so each one is checked below.
         let reach = Reach::new(false, part);
         let mut pager = Pager::unbudgeted(Query::new([Filter::default()]));
         let read_page = |query| audience::page(&*node.store, query, [reach.clone()].into());
@@ -171,13 +163,14 @@ pub(crate) fn service(node: &Arc<Node>) -> Service {
 async fn watch(node: Arc<Node>) -> Result<(), ServiceError> {
     let rooms = node.part::<Rooms>();
     let orphans = &rooms.orphans;
-    // True if a full scan is needed. Removals alone need only a recount. Both wait until the stored events have
-    // their audiences (`are_assigned`).
+    // True if a full scan is needed. Removals alone need only a recount. Both wait until the stored events have their
+    // audiences.
     let mut is_due = true;
     loop {
         is_due |= orphans.has_additions.swap(false, SeqCst);
         let has_rooms = node.settings().rules.has_rooms;
-        if has_rooms && rooms.are_assigned() && (orphans.has_removals.swap(false, SeqCst) || is_due) {
+        if has_rooms && rooms.has_assigned_audiences() && (orphans.has_removals.swap(false, SeqCst) || is_due)
+        {
             let counts = match known(&node) {
                 Some(earlier) if !is_due => recount(&node, &earlier).await?,
                 _ => scan(&node).await?,
@@ -197,8 +190,7 @@ fn known(node: &Node) -> Option<Vec<(String, u64)>> {
     Some(counts)
 }
 
-/// Returns the line of the health report. The ids are in its *remedy*, the advice on how to fix the problem, which the
-/// console shows only to admins.
+/// Returns the line of the health report. The ids are in its remedy, which the console shows only to admins.
 pub(super) fn finding(node: &Node) -> Option<Finding> {
     if !node.settings().rules.has_rooms {
         return None;

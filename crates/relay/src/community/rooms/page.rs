@@ -1,10 +1,5 @@
 //! The console's pages about rooms. Relay admins see every room and its members. Other operators see what
 //! they would see as clients (RELAY-65).
-//!
-//! A *room* is what NIP-29 calls a group. Only members read a *private* room, and only members see that a *hidden*
-//! room exists. The *console* is the relay's web interface for operators. `Console` is one request to it, and
-//! `console.by` is the operator who is signed in. `foreign` renders text that somebody else wrote, isolated so that
-//! it cannot reorder the text around it.
 
 use std::cmp::Reverse;
 
@@ -74,7 +69,6 @@ fn facts(console: &Console, room: &Room) -> Markup {
 pub(crate) async fn page(console: Console) -> Page {
     let node = &console.site.node;
     let id = console.parameter("id");
-    // `Rooms` is this process's copy of all rooms. Update it with what any process has stored.
     node.part::<Rooms>().read(node).await?;
 
     if !id.is_empty() {
@@ -92,7 +86,6 @@ pub(crate) async fn page(console: Console) -> Page {
     }
 
     let mut all = node.part::<Rooms>().all();
-    // The deleted rooms that can still be brought back, or that still count towards `rooms.max`.
     let deleted = all.iter().filter(|(_, room)| room.awaits_operator());
     let deleted: Vec<String> = deleted.map(|(id, _)| id.clone()).collect();
     all.retain(|(_, room)| sees(&console, room));
@@ -105,7 +98,6 @@ pub(crate) async fn page(console: Console) -> Page {
             div.small { (foreign(&excerpt(room.text("about").unwrap_or_default(), 200))) }
         }
     };
-    // Admins also see the *orphans*, stored events whose room does not exist, and a form that creates a room for them.
     let body = html! {
         @if console.settings.rules.has_rooms {
             p { "A room is what NIP-29 calls a group. People create and manage rooms in their clients." }

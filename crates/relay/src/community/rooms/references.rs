@@ -4,11 +4,6 @@
 //! its event cannot be replayed on another relay. Each reference is the first four bytes of an id, which no index can
 //! look up. The policy therefore caches the prefixes of recent events, and searches the newest events for a prefix that
 //! the cache lacks. If the search is inconclusive, the event is accepted.
-//!
-//! A *room* is what NIP-29 calls a group, and its events have the room's id in their `h` tag. A *stranger* is not a
-//! member of the room. `node.part::<Rooms>()` returns the state of all rooms. The *change log* has the store's accepted
-//! events and removals in commit order, each at an *offset*. A *withdrawal* is a deletion request (NIP-09) or a request
-//! to vanish (NIP-62).
 
 use std::{collections::HashSet, fmt, hash::BuildHasher, hash::RandomState, sync::Arc};
 
@@ -94,7 +89,6 @@ impl TimelineReferences {
         for limit in [100, SEARCHED] {
             let mut pager = Pager::new(Query::new([Filter::default().tag('h', [id]).limit(limit)]));
             let mut read = 0;
-            // An outline with positions returns the ids from the index, without reading the events.
             let outline = |query| self.node.store.outline(query, Detail::Positions);
             while let Some(part) = pager.read(outline).await? {
                 for position in part.positions.into_iter().flatten() {
@@ -116,8 +110,7 @@ impl TimelineReferences {
             self.read_rooms_of(author).await?;
         }
 
-        // `erased` has the events that the room's moderators have deleted.
-        let is_erased = |missing| room.erased.iter().any(|id| prefix(*id) == missing);
+        let is_erased = |missing| room.deleted_events.iter().any(|id| prefix(*id) == missing);
         Ok(missing
             .into_iter()
             .all(|missing| self.knows(id, missing) || is_erased(missing)))
@@ -190,8 +183,8 @@ impl Policy for TimelineReferences {
 
     fn check(&self, OfferedEvent { event, client, .. }: &OfferedEvent<'_>) -> Answer {
         let rooms = self.node.part::<Rooms>();
-        // `has_records` is false on a relay that has never had a room. Events without a client are exempt: they are
-        // copied from another relay, newest first, and so arrive before the events that they name.
+        // Events without a client are exempt: they are copied from another relay, newest first, and so arrive before
+        // the events that they name.
         let id = (rooms.has_records() && client.is_some())
             .then(|| room_of(event))
             .flatten();

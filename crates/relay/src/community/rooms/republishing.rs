@@ -1,9 +1,4 @@
-//! After a recovery, signs the lists and notices again by which clients find their rooms (RELAY-166).
-//!
-//! A *recovery* is a restore from a backup, or a merge with another store. A *room* is what NIP-29 calls a group. A
-//! *list* is a replaceable event in which the relay describes a room to clients, such as its metadata or members. A
-//! *notice* is an event that announces that a key was added to a room (kind 9000) or removed (kind 9001). A *turn*
-//! (write turn) is a transaction during which all other writers wait. Dropping it rolls it back.
+//! After a restore or a merge, signs the lists and notices again by which clients find their rooms (RELAY-166).
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -24,10 +19,8 @@ pub(super) async fn republish(node: &Node, went_back: bool) -> Result<(), Servic
 
     for part in rooms.chunks(AT_ONCE) {
         let mut turn = node.begin_short().await?;
-        // A draft collects the changes of rooms within one turn.
         let mut draft = RoomDraft::begin(node, &mut turn).await?;
         for (id, _) in part {
-            // `finish` signs the outdated lists of every touched room.
             draft.touch(id);
             if went_back {
                 draft.renew_lists(id);
@@ -37,32 +30,30 @@ pub(super) async fn republish(node: &Node, went_back: bool) -> Result<(), Servic
         turn.commit().await?;
     }
 
-    // The operator's hooks run a job for each new event. Announcing the ids first tells the hooks that these notices
-    // are not new. The empty announcement at the end says that no more follow.
+    // Announcing the ids first tells the hooks that these notices are not new.
     for (id, room) in &rooms {
         let notices = missing_notices(node, id, room).await?;
         for part in notices.chunks(AT_ONCE) {
             let ids: Vec<_> = part.iter().map(|notice| notice.id()).collect();
-            node.announce(&ids).await?;
+            node.announce_restoring(&ids).await?;
             Refused::check(&node.store.insert_batch(part.to_vec()).await)?;
         }
     }
-    Ok(node.announce(&[]).await?)
+    Ok(node.announce_restoring(&[]).await?)
 }
 
 /// Signs a notice (kind 9000) for each member whose latest one is gone. Without it, a client concludes that
 /// its user is not a member.
 async fn missing_notices(node: &Node, id: &str, room: &Room) -> Result<Vec<Arc<Event>>, ServiceError> {
-    // The keys whose latest notice is still stored. A notice names its room in an `h` tag, and its keys in `p` tags.
+    // The keys whose latest notice is still stored.
     let mut confirmed: HashSet<PublicKey> = HashSet::new();
     let mut pager = Pager::unbudgeted(Query::new([Filter::default().kinds([PUT_USER]).tag('h', [id])]));
     while let Some(page) = pager.page(&*node.store).await? {
         for notice in page.events.into_iter().flat_map(Event::from_canonical) {
-            // `dated` is the date that the newest notice about the key must have.
             let is_latest = |key: &PublicKey| {
                 room.people
                     .get(key)
-                    .is_some_and(|person| person.dated <= notice.created_at())
+                    .is_some_and(|person| person.last_notice_at <= notice.created_at())
             };
             confirmed.extend(
                 values(&notice, "p")
@@ -77,9 +68,9 @@ async fn missing_notices(node: &Node, id: &str, room: &Room) -> Result<Vec<Arc<E
     let mut notices = Vec::new();
     for (key, person) in room.members().filter(|(key, _)| !confirmed.contains(*key)) {
         let member = [tag(["p", &key.to_string()]), person.roles.clone()].concat();
-        let notice = keys.sign(PUT_USER, person.dated, &[tag(["h", id]), member], "");
+        let notice = keys.sign(PUT_USER, person.last_notice_at, &[tag(["h", id]), member], "");
         // A notice that a moderator has deleted, or that a ban hides, is not brought back.
-        if !room.erased.contains(&notice.id()) && node.settings().hides(&notice).is_none() {
+        if !room.deleted_events.contains(&notice.id()) && node.settings().ban_hiding(&notice).is_none() {
             notices.push(Arc::new(notice));
         }
     }

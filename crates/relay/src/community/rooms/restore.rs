@@ -1,28 +1,15 @@
 //! Carries the later changes of rooms over into a restored store (RELAY-104, 163).
 //!
-//! A *room* is what NIP-29 calls a group. A *restore* replaces the store by an older backup, and a *merge* adds the
-//! events of another store. `restore.node` is the restored store, or the destination of a merge. `restore.previous` is
-//! the replaced store, or the source of a merge. `part::<Rooms>()` returns the rooms of either store. Throughout this
-//! file, `room` is a room's state in `node`, and `later` is its state in `previous`.
+//! Throughout this file, `room` is a room's state in [`Restore::node`], and `later` is its state in
+//! [`Restore::previous`].
 //!
 //! - Restrictions always carry over into a restored store: removals, lost roles, flags such as `private`, and
 //!   deletions. A restore must not let anybody read what they have lost the right to.
-//! - *Grants*, which are new members and roles, carry over only if the operator asks for them (`takes_grants`).
+//! - New members and roles carry over only if the operator asks for them.
 //! - A room that the backup lacks is created again without its messages, so that nobody else can take its id.
 //!
-//! Both operations begin with `carry_grants`, and a restore then calls `carry_over`. Each compares the two states,
-//! and commits the differences as `Edit`s. The methods `keep`, `lose`, `lose_to_damage`, `note_grant` and
-//! `refuse_grant` of `Restore` only add to the report for the operator.
-//!
-//! # A room's state
-//!
-//! - `about` is its description: its metadata, parent and subgroups, and whether it is deleted.
-//! - `people` has its present and former members. A person's *rank* is stranger, member, moderator or admin, in
-//!   ascending order. `dated` is the date of the person's last change, and so tells which of two entries is newer.
-//! - `erased` has the ids of the events that moderators have deleted.
-//! - A deleted room can be brought back, with the description in `before_deletion`, until it is *purged*.
-//!   `undeletions` counts how often that was done, and so tells whether a deletion in the other store still applies.
-//! - A room is *damaged*, and closed to everybody, if a stored change of it may be lost.
+//! A restore and a merge both begin with [`carry_grants`], and a restore then calls [`carry_over`]. Each compares the
+//! two states, and commits the differences as [`Edit`]s.
 
 use esker_nostr::{EventFields as _, PublicKey};
 
@@ -33,8 +20,7 @@ use crate::{
     services::ServiceError,
 };
 
-/// The most edits in one *record*: an event in which the relay signs and stores a change of its rooms.
-const AT_ONCE: usize = 500;
+const EDITS_PER_RECORD: usize = 500;
 
 /// Repeats the later restrictions of all rooms, and creates the rooms that the restored store lacks.
 pub(super) async fn carry_over(restore: &Restore) -> Result<(), ServiceError> {
@@ -55,7 +41,6 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ServiceError> {
         let changes = match node.part::<Rooms>().get(&id) {
             Some(room) if room.is_purged() => continue,
             Some(room) => {
-                // The room is deleted in the backup, but that deletion was undone later.
                 if room.undoable_since().is_some()
                     && !later.about.is_deleted
                     && later.about.undeletions > room.about.undeletions
@@ -72,15 +57,14 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ServiceError> {
     commit_edits(node, &edits).await?;
     for id in undeleted {
         deletion::undelete(node, &id).await?;
-        restore.keep("undone deletions of rooms", 1);
+        restore.count_kept("undone deletions of rooms", 1);
     }
 
-    restore.lose_to_damage(
+    restore.count_damaged(
         "unreadable changes of rooms",
         usize::try_from(previous.health().unrepaired_records)?,
     );
 
-    // Load the new records into the rooms' state in memory.
     Ok(node.part::<Rooms>().read(node).await?)
 }
 
@@ -114,8 +98,7 @@ pub(super) fn note_members_of_missing_rooms(restore: &Restore) {
             continue;
         }
         for (key, person) in later.members() {
-            // Leave out a key that is banned, or has asked for the deletion of its data (NIP-62).
-            if !restore.shuts_out(key, person.dated) {
+            if !restore.shuts_out(key, person.last_notice_at) {
                 restore.note_grant(*key, Some(&id));
             }
         }
@@ -127,12 +110,15 @@ pub(super) fn note_members_of_missing_rooms(restore: &Restore) {
 fn grant_edits(restore: &Restore, id: &str, room: &Room, later: &Room) -> Vec<Edit> {
     let mut edits = Vec::new();
     for (key, person) in later.members() {
-        let is_later = room.people.get(key).is_none_or(|own| own.dated < person.dated);
+        let is_later = room
+            .people
+            .get(key)
+            .is_none_or(|own| own.last_notice_at < person.last_notice_at);
         if !is_later || person.rank() <= room.rank(key) {
             continue;
         }
 
-        if room.has_removed(key) || restore.shuts_out(key, person.dated) {
+        if room.has_removed(key) || restore.shuts_out(key, person.last_notice_at) {
             restore.refuse_grant();
         } else {
             restore.note_grant(*key, Some(id));
@@ -142,17 +128,13 @@ fn grant_edits(restore: &Restore, id: &str, room: &Room, later: &Room) -> Vec<Ed
     edits
 }
 
-/// Commits edits, each paired with the id of its room. Each transaction (`turn`) stores three kinds of events:
-///
-/// - The record with the edits.
-/// - The *notices*, which announce that a key was added to a room (kind 9000) or removed (kind 9001).
-/// - The changed *lists*, which describe a room to clients. `draft.finish` signs them.
+/// Commits edits together with their notices and lists.
 async fn commit_edits(node: &Node, edits: &[(String, Edit)]) -> Result<(), ServiceError> {
-    for part in edits.chunks(AT_ONCE).map(<[_]>::to_vec) {
+    for chunk in edits.chunks(EDITS_PER_RECORD).map(<[_]>::to_vec) {
         let mut turn = node.begin_short().await?;
         let mut draft = RoomDraft::begin(node, &mut turn).await?;
-        let record = draft.edit(part.clone());
-        let notices = draft.confirm(&part, &record);
+        let record = draft.sign_record(chunk.clone());
+        let notices = draft.sign_notices(&chunk, &record);
 
         // The store may already have the very same notice.
         let mut are_stored = node
@@ -167,7 +149,6 @@ async fn commit_edits(node: &Node, edits: &[(String, Edit)]) -> Result<(), Servi
         turn.commit().await?;
     }
 
-    // Load the new records into the rooms' state in memory.
     Ok(node.part::<Rooms>().read(node).await?)
 }
 
@@ -176,7 +157,9 @@ pub(super) fn has_more_readers(room: &Room, other: &Room) -> bool {
     // True for a key that has left `other` or was removed from it, while `room` still has an entry from that time or
     // earlier in which the key is a member.
     let is_shut_out = |(key, person): (&PublicKey, &Participant)| {
-        let is_in = |own: &Participant| own.standing == Standing::Member && own.dated <= person.dated;
+        let is_in = |own: &Participant| {
+            own.standing == Standing::Member && own.last_notice_at <= person.last_notice_at
+        };
         person.standing != Standing::Member && room.people.get(key).is_some_and(is_in)
     };
     other.is(Flag::Private) && (!room.is(Flag::Private) || other.people.iter().any(is_shut_out))
@@ -186,7 +169,7 @@ pub(super) fn has_more_readers(room: &Room, other: &Room) -> bool {
 /// if the restored store lacks them too.
 fn creation_edits(restore: &Restore, later: &Room) -> Vec<Edit> {
     if later.is_damaged {
-        restore.lose_to_damage("damaged rooms", 1);
+        restore.count_damaged("damaged rooms", 1);
         return Vec::new();
     }
 
@@ -200,23 +183,22 @@ fn creation_edits(restore: &Restore, later: &Room) -> Vec<Edit> {
     // undone.
     let mut edits = vec![Edit::About(about)];
     if later.about.is_deleted {
-        restore.keep("deleted rooms", 1);
+        restore.count_kept("deleted rooms", 1);
         edits.push(Edit::About(later.about.clone()));
     } else {
-        restore.keep("new rooms, without their messages", 1);
+        restore.count_kept("new rooms, without their messages", 1);
     }
 
-    // Copy the people, except those who have since asked for the deletion of their data (`has_vanished`, NIP-62). A
-    // removal is copied even then, so that the key stays out.
+    // A key that has vanished since is left out. Its removal is copied even then, so that the key stays out.
     for (key, person) in &later.people {
-        if person.standing == Standing::Removed || !restore.has_vanished(key, person.dated) {
+        if person.standing == Standing::Removed || !restore.has_vanished(key, person.last_notice_at) {
             edits.push(Edit::Person(key.to_string(), person.clone()));
         }
     }
     for (id, code) in &later.invites {
         edits.push(Edit::Invite(id.to_string(), code.clone()));
     }
-    edits.extend(later.erased.iter().map(|id| Edit::Erase(id.to_string())));
+    edits.extend(later.deleted_events.iter().map(|id| Edit::Erase(id.to_string())));
     edits
 }
 
@@ -234,13 +216,13 @@ fn restricted_description(restore: &Restore, room: &Room, later: &Room) -> Vec<E
         states.is_some_and(|(room, later)| is_deleted_later(&room, &later))
     };
 
-    // The flags that only `later` has. Every flag is a restriction. The report counts the room once.
+    // Every flag is a restriction. The report counts the room once.
     let flags: Vec<_> = later
         .flags()
         .filter(|flag| room.flags().all(|own| own != *flag))
         .map(|flag| tag([flag]))
         .collect();
-    restore.keep(
+    restore.count_kept(
         "rooms made private, restricted, hidden or closed",
         flags.len().min(1),
     );
@@ -270,7 +252,7 @@ fn restricted_description(restore: &Restore, room: &Room, later: &Room) -> Vec<E
     // it, and an undo then returns to the first.
     let mut edits = Vec::from_iter(differs.then_some(Edit::About(about)));
     if is_deleted_later(room, later) {
-        restore.keep("deleted rooms", usize::from(!room.about.is_deleted));
+        restore.count_kept("deleted rooms", usize::from(!room.about.is_deleted));
         edits.push(Edit::About(later.about.clone()));
     } else if room.about.is_deleted && differs {
         // The room is already deleted, and the first edit would bring it back. So delete it again.
@@ -286,24 +268,23 @@ fn restriction_edits(restore: &Restore, room: &Room, later: &Room) -> Vec<Edit> 
     let mut edits = restricted_description(restore, room, later);
 
     for (key, person) in &later.people {
-        // `own` is the key's entry in the restored store. A new removal is a restriction even if the key has no rank to
-        // lose, because only a moderator can let a removed key back in.
-        let own = room.people.get(key);
-        let is_removed =
-            person.standing == Standing::Removed && own.is_none_or(|own| own.standing != Standing::Removed);
-        // The restored store's entry is newer, so it stays.
-        if own.is_some_and(|own| own.dated > person.dated) {
+        // A new removal is a restriction even if the key has no rank to lose, because only a moderator can let a
+        // removed key back in.
+        let restored = room.people.get(key);
+        let is_removed = person.standing == Standing::Removed
+            && restored.is_none_or(|restored| restored.standing != Standing::Removed);
+        if restored.is_some_and(|restored| restored.last_notice_at > person.last_notice_at) {
             continue;
         }
 
         if is_removed || person.rank() < room.rank(key) {
-            restore.keep("withdrawn memberships and roles in rooms", 1);
+            restore.count_kept("withdrawn memberships and roles in rooms", 1);
             edits.push(Edit::Person(key.to_string(), person.clone()));
         } else if person.rank() > room.rank(key) {
-            restore.lose("new members and roles in rooms", 1);
+            restore.count_lost("new members and roles in rooms", 1);
         } else if !room.has_removed(key)
-            && own.is_none_or(|own| own.dated < person.dated)
-            && !restore.has_vanished(key, person.dated)
+            && restored.is_none_or(|restored| restored.last_notice_at < person.last_notice_at)
+            && !restore.has_vanished(key, person.last_notice_at)
         {
             // The rank is the same, but the later entry is newer: the key has gained and lost a rank since the backup.
             // Copy the entry for its date. Otherwise, merging a backup from in between would grant that rank again.
@@ -311,20 +292,19 @@ fn restriction_edits(restore: &Restore, room: &Room, later: &Room) -> Vec<Edit> 
         }
     }
 
-    // Repeat the later deletions of events.
-    let erased: Vec<_> = later
-        .erased
+    let deleted_events: Vec<_> = later
+        .deleted_events
         .iter()
-        .filter(|id| !room.erased.contains(id))
+        .filter(|id| !room.deleted_events.contains(id))
         .collect();
-    edits.extend(erased.iter().map(|id| Edit::Erase(id.to_string())));
+    edits.extend(deleted_events.iter().map(|id| Edit::Erase(id.to_string())));
 
     // Undoing a room's deletion erases the event that deleted it, which does not count as a moderator's
     // deletion.
     let undeletions = later.about.undeletions.saturating_sub(room.about.undeletions);
-    restore.keep(
+    restore.count_kept(
         "deletions by the moderators of rooms",
-        erased.len().saturating_sub(undeletions as usize),
+        deleted_events.len().saturating_sub(undeletions as usize),
     );
     edits
 }

@@ -1,14 +1,4 @@
 //! The state of one room, who sees which of its events, and the lists that the relay signs for it.
-//!
-//! Comments name NIP-29's events by their kinds: 9000 (`PUT_USER`) adds a member, 9001 (`REMOVE_USER`) removes one, and
-//! 9009 (`CREATE_INVITE`) creates an invite, which has a secret *code*. A *key* is a user's public key. An *operator*
-//! runs the relay, while admins and moderators run one room.
-//!
-//! A *room* is what NIP-29 calls a group. The state results from applying `Edit`s. A *record* is a numbered event
-//! in which the relay signs a change of its rooms, as a list of edits. A *list* is a replaceable event in which the
-//! relay describes a room to clients, such as its metadata or members. `ROOM_LISTS` has the kinds of lists, and
-//! `ROOM_CONTROL` the kinds that change a room. A deleted room keeps its events, hidden, and can be brought back
-//! until it is *purged*.
 
 use std::{cmp::Reverse, sync::Arc};
 
@@ -28,7 +18,7 @@ use crate::{
 pub(super) const ADMIN: &str = "admin";
 pub(super) const MODERATOR: &str = "moderator";
 
-/// The rights of a key in a room, in ascending order.
+/// The rights of a key in a room, in ascending order. They follow from its standing and its roles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Rank {
     Stranger,
@@ -75,10 +65,9 @@ pub(crate) struct Description {
     /// The number of its deletions that were undone. When a backup is restored, the numbers in the two stores show
     /// whether a deletion still counts.
     pub(super) undeletions: u32,
-    /// True if an operator has deleted it. Other deleted rooms still count towards `rooms.max`, the limit on the number
-    /// of rooms.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_freed_place: bool,
+    /// True if an operator has deleted or purged it. Other deleted rooms still count towards `rooms.max`.
+    #[serde(rename = "has_freed_place", skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_exempt_from_limit: bool,
     /// The key of the relay from which it has moved here.
     pub(crate) origin: Option<String>,
     /// The time at which an operator created it for events that were already stored. Their authors need not
@@ -88,7 +77,6 @@ pub(crate) struct Description {
 }
 
 impl Description {
-    /// Removes a subgroup, whether it is visible or hidden.
     pub(super) fn forget_child(&mut self, id: &str) {
         self.children.retain(|child| child != id);
         self.hidden_children.retain(|child| child != id);
@@ -110,8 +98,9 @@ pub(crate) enum Standing {
 pub(crate) struct Participant {
     pub(crate) standing: Standing,
     pub(crate) roles: Vec<String>,
-    /// `created_at` of the newest 9000 or 9001 about the key. Clients decide by that event whether the key is a member.
-    pub(crate) dated: i64,
+    /// The date of the newest [notice](super::RoomDraft::sign_notices) about the key.
+    #[serde(rename = "dated")]
+    pub(crate) last_notice_at: i64,
     /// Set if the key has left the room because its membership of the relay has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ended: Option<EndedMembership>,
@@ -145,7 +134,7 @@ pub(crate) enum Edit {
     About(Description),
     /// Sets the standing and roles of a key.
     Person(String, Participant),
-    /// Adds an invite: the id of its 9009, and its code.
+    /// Adds an invite: the id of its event, and its secret code.
     Invite(String, String),
     /// Blocks an event permanently. If the event is an invite, this revokes it.
     Erase(String),
@@ -166,7 +155,7 @@ pub(crate) struct Room {
     /// The code of each invite, by the id of its event.
     pub(super) invites: Map<EventId, String>,
     /// The events that moderators have deleted. They are never accepted again.
-    pub(crate) erased: HashTrieSetSync<EventId>,
+    pub(crate) deleted_events: HashTrieSetSync<EventId>,
     /// True if a record about the room may be lost. Nobody then reads or writes in it (RELAY-101).
     pub(crate) is_damaged: bool,
 }
@@ -205,7 +194,7 @@ impl Room {
             Edit::Erase(id) => {
                 if let Some(id) = EventId::from_hex(&id) {
                     self.invites.remove_mut(&id);
-                    self.erased.insert_mut(id);
+                    self.deleted_events.insert_mut(id);
                 }
             }
         }
@@ -216,21 +205,20 @@ impl Room {
         self.about.deleted_at.filter(|_| !self.is_damaged)
     }
 
-    /// True if its deletion is final.
+    /// True if its deletion is final. Until then, a deleted room keeps its events, hidden, and can be brought back.
     pub(super) fn is_purged(&self) -> bool {
         self.about.is_deleted && self.about.deleted_at.is_none()
     }
 
     /// True for a deleted room that can be brought back, or that still counts towards `rooms.max`.
     pub(crate) fn awaits_operator(&self) -> bool {
-        self.undoable_since().is_some() || self.about.is_deleted && !self.about.has_freed_place
+        self.undoable_since().is_some() || self.about.is_deleted && !self.about.is_exempt_from_limit
     }
 
     pub(crate) fn is(&self, flag: Flag) -> bool {
         self.flags[flag as usize]
     }
 
-    /// The names of the flags that it has.
     pub(crate) fn flags(&self) -> impl Iterator<Item = &'static str> {
         Flag::NAMES
             .into_iter()
@@ -256,13 +244,12 @@ impl Room {
     }
 
     /// The code of an invite, unless that was revoked or its author was removed.
-    pub(super) fn code_of(&self, invite: &impl EventFields) -> Option<&String> {
+    pub(super) fn valid_code_of(&self, invite: &impl EventFields) -> Option<&String> {
         self.invites
             .get(&invite.id())
             .filter(|_| !self.has_removed(&invite.pubkey()))
     }
 
-    /// True if a moderator has removed the key from the room.
     pub(crate) fn has_removed(&self, key: &PublicKey) -> bool {
         self.people
             .get(key)
@@ -271,16 +258,19 @@ impl Room {
 
     /// True if the author of an ordinary event had the right to send it to the room at the event's date, as far as the
     /// present state shows.
-    pub(crate) fn took(&self, event: &impl EventFields) -> bool {
+    pub(crate) fn would_have_accepted(&self, event: &impl EventFields) -> bool {
         let standing = self
             .people
             .get(&event.pubkey())
-            .map(|person| (person.standing, person.dated));
+            .map(|person| (person.standing, person.last_notice_at));
         match standing {
-            // Zap receipts and reports need no membership.
             _ if matches!(event.kind(), ZAP_RECEIPT | REPORT) => true,
             // A member's events always count, and a former member's count up to the end of the membership.
-            Some((standing, dated)) if standing == Standing::Member || event.created_at() <= dated => true,
+            Some((standing, last_notice_at))
+                if standing == Standing::Member || event.created_at() <= last_notice_at =>
+            {
+                true
+            }
             Some((Standing::Removed, _)) => false,
             // The author has left or has never joined, which is enough unless only members may write.
             _ => !self.is(Flag::Restricted),
@@ -302,7 +292,7 @@ impl Room {
         // that a moderator has deleted.
         if self.is_damaged
             || self.about.is_deleted && kind != DELETE_ROOM
-            || !self.erased.is_empty() && self.erased.contains(&event.id())
+            || !self.deleted_events.is_empty() && self.deleted_events.contains(&event.id())
         {
             return None;
         }
@@ -318,7 +308,7 @@ impl Room {
 
         // A hidden room shows its lists only to members. The events that change the room would reveal as much, so they
         // count as describing it too, except for the deletion of an event.
-        let describes = ROOM_CONTROL.contains(&kind) && kind != DELETE_EVENT || ROOM_LISTS.contains(&kind);
+        let reveals_room = ROOM_CONTROL.contains(&kind) && kind != DELETE_EVENT || ROOM_LISTS.contains(&kind);
 
         Some(match kind {
             // Readers always see their own requests, invites and reports, and the changes of their own membership.
@@ -330,15 +320,14 @@ impl Room {
             JOIN_ROOM if self.is(Flag::Closed) && self.rank(&event.pubkey()) == Rank::Stranger => {
                 Rank::Moderator
             }
-            _ if describes && self.is(Flag::Hidden) => Rank::Member,
+            _ if reveals_room && self.is(Flag::Hidden) => Rank::Member,
             // Even a private room shows its metadata, unless it is hidden.
             ROOM_METADATA => Rank::Stranger,
-            _ => self.readers(),
+            _ => self.rank_to_read_messages(),
         })
     }
 
-    /// The rank that is needed to read the room's ordinary events.
-    pub(super) fn readers(&self) -> Rank {
+    pub(super) fn rank_to_read_messages(&self) -> Rank {
         if self.is(Flag::Private) {
             Rank::Member
         } else {

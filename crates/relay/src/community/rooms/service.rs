@@ -1,15 +1,5 @@
 //! The background services of rooms (RELAY-56). They keep a node's state current, assign the audiences of
 //! older events, and remove the events of purged rooms.
-//!
-//! A *room* is what NIP-29 calls a group. A relay can run as several processes, its *nodes*, and each keeps the state
-//! of all rooms in memory (`node.part::<Rooms>()`). That state is built from *records*: numbered events in which the
-//! relay signs a change of its rooms. The *leader* is the one node that does the shared background work.
-//!
-//! An event's *audience* is the room under which the store files it: the room in its `h` tag, or else the room of the
-//! event that it answers. A deleted room keeps its events, hidden, and can be brought back until it is *purged*.
-//!
-//! `Rooms::news` signals each change of the rooms' state, and `Node::swaps` each change of the settings. A *fail-over*
-//! replaces the database by a replica, which may lack the last records.
 
 use std::{sync::Arc, time::Duration};
 
@@ -31,8 +21,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// The seconds between two checks for deleted rooms whose undo period is over, while nothing else changes.
 const EXPIRY_INTERVAL: i64 = 600;
 
-/// Registers an observer, which the store calls with each commit and which applies the new records. Returns the three
-/// services.
+/// Registers the observer that applies each commit's records, and returns the services.
 pub(crate) fn services(node: &Arc<Node>) -> [Service; 3] {
     let observer = Arc::downgrade(node);
     let observing = Observing::new(&node.store, move |changes| {
@@ -47,7 +36,6 @@ pub(crate) fn services(node: &Arc<Node>) -> [Service; 3] {
         follow(node)
     });
 
-    // `prepared` makes a first attempt before the node serves clients.
     let audiences = Service::on_every_node("audiences", assign).prepared(async |node| {
         // A relay on a full disk or a standby must still start. The service then reports the failure.
         let _failed = node.part::<Rooms>().assign(&node).await;
@@ -91,9 +79,8 @@ async fn assign(node: Arc<Node>) -> Result<(), ServiceError> {
 async fn remove_purged(node: Arc<Node>) -> Result<(), ServiceError> {
     let rooms = node.part::<Rooms>();
     let mut news = rooms.news.subscribe();
-    // The purged rooms that this loop has dealt with. The state lists the purged rooms in the order of their records,
-    // and `purged_from(n)` returns that list from index `n` on. The list normally only grows, so `cleared` is a prefix
-    // of it.
+    // The purged rooms that this loop has dealt with. The state's list of purged rooms normally only grows, so this is
+    // a prefix of it.
     let mut cleared = Vec::new();
     let mut swaps = node.swaps();
 
@@ -108,7 +95,7 @@ async fn remove_purged(node: Arc<Node>) -> Result<(), ServiceError> {
             cleared.clear();
         }
 
-        // A *damaged* room may have lost a record. Its state is uncertain, so its events stay.
+        // The state of a damaged room is uncertain, so its events stay.
         for id in rooms.purged_from(cleared.len()) {
             if rooms
                 .get(&id)

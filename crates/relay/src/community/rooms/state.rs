@@ -1,21 +1,14 @@
-//! The rooms as this node, one process of the relay, knows them (RELAY-57).
+//! The rooms as this node knows them (RELAY-57).
 //!
-//! A *room* is what NIP-29 calls a group. Each change of the rooms is a numbered *record*: an event that the relay
-//! signs, with its number in the tag `n` and its edits as the content. It is stored right before the event that causes
-//! it. The *change log* lists the store's events in commit order, each at an *offset*. So the rooms change at the same
-//! offset on every node, and a copy of the store has them too.
+//! A record has its number in the tag `n`, and its edits as the content. It is stored right before the event that
+//! causes it. So the rooms change at the same offset on every node, and a copy of the store has them too.
 //!
-//! [`Rooms::observe`], the *observer*, is called for each commit, and applies its records. [`Rooms::read`] fetches the
-//! records that the observer has missed. `loading.rs` rebuilds the state from all records at the start, after a gap in
-//! the numbers, and after a *fail-over*, which replaces the database by a replica that may lack the last records.
+//! [`Rooms::observe`] is called for each commit, and applies its records. [`Rooms::read`] fetches the records that the
+//! observer has missed. `loading.rs` rebuilds the state from all records at the start, after a gap in the numbers, and
+//! after a fail-over, which may have lost the last records.
 //!
-//! A record is *lost* if it is damaged or missing. The rooms that it may have changed are then marked as damaged, and
-//! nobody can read or write in them. A *repair* writes a record that rebuilds those rooms.
-//!
-//! An event's *audience* is the room under which the store files it: the room in its `h` tag, or else the room of
-//! the event that it answers. A reply is *held*, so that only its author can read it, while its parent is missing
-//! and may belong to a private room. A deleted room keeps its events, hidden, and can be brought back until it is
-//! *purged*.
+//! A record that is damaged or missing is *lost*. The rooms that it may have changed are [damaged](Room::is_damaged)
+//! until a repair writes a record that rebuilds them.
 //!
 //! # Invariants
 //!
@@ -39,30 +32,27 @@ use tokio::sync::{Mutex, watch};
 use super::{Edit, Edits, Flag, Room, Standing, held::HeldAuthors, loading, reserved::ReservedEvents};
 use crate::{kinds::ROOM_RECORD, node::Node, settings::Settings, tags::values};
 
-/// The number of records that one query of `Rooms::read` asks for: in the first query, and in each further one.
-const WINDOWS: [u64; 2] = [4, 256];
+/// The number of records that the first query of `Rooms::read` asks for, and each further one.
+const FIRST_WINDOW: u64 = 4;
+const NEXT_WINDOW: u64 = 256;
 /// The most times that one `Rooms::read` loads all records. In a damaged file, two queries may never agree.
 const MAX_LOADS: u32 = 4;
-/// The error after `MAX_LOADS` loads.
-const UNSTEADY: &str = "the records of the rooms differ from one query to the next; run `esker check`";
+const TOO_MANY_LOADS: &str = "the records of the rooms differ from one query to the next; run `esker check`";
 
 /// All rooms of a relay.
 #[derive(Default)]
 pub(crate) struct Rooms {
-    /// The key with which the relay signs its records.
     pub(super) own_key: OnceLock<PublicKey>,
     /// The counts of stored events that name a room which does not exist.
     pub(super) orphans: super::orphans::Orphans,
-    /// The authors of held replies.
     pub(super) held_authors: HeldAuthors,
     pub(super) reserved: ReservedEvents,
     state: RwLock<RoomsState>,
     /// True once this node has seen any record.
     has_records: AtomicBool,
     /// True once each stored event of a room has its audience.
-    are_assigned: AtomicBool,
-    /// The state has every record up to this offset.
-    known_to: AtomicI64,
+    has_assigned_audiences: AtomicBool,
+    complete_up_to_offset: AtomicI64,
     /// Locked while records are read. True once all records have been loaded.
     is_loaded: Mutex<bool>,
     /// Signals each new record, and a state that has fallen behind.
@@ -73,10 +63,8 @@ pub(crate) struct Rooms {
 #[derive(Default)]
 pub(super) struct RoomsState {
     pub(super) rooms: HashMap<String, Arc<Room>>,
-    /// The ids of the rooms that are not private.
-    open: BTreeSet<String>,
-    /// The ids of the rooms of each member.
-    joined: HashMap<PublicKey, BTreeSet<String>>,
+    public_ids: BTreeSet<String>,
+    rooms_by_member: HashMap<PublicKey, BTreeSet<String>>,
     /// The number of the last record, whether or not it is intact.
     pub(super) last_number: u64,
     /// The number and the id of the last record that was applied.
@@ -95,9 +83,8 @@ pub(super) struct RoomsState {
     undoable: BTreeSet<String>,
     /// The ids of the purged rooms, in the order of the records.
     purged: Vec<String>,
-    /// How many rooms have *freed their place*, because an operator has deleted or purged them. Unlike other deleted
-    /// rooms, they do not count towards the configured limit `rooms.max`.
-    freed: usize,
+    /// The number of rooms that do not count towards `rooms.max`.
+    exempt_from_limit: usize,
 }
 
 /// The numbers of lost records, for the checks of the relay's state.
@@ -111,14 +98,13 @@ pub(super) struct RecordHealth {
     pub(super) is_foreign: bool,
 }
 
-/// Parses the number in a record's tag with this name.
-fn count_in(record: &Event, tag: &str) -> Option<u64> {
+fn number_in_tag(record: &Event, tag: &str) -> Option<u64> {
     values(record, tag).next()?.parse().ok()
 }
 
 /// The number of a record, or 0 if it has none.
 pub(super) fn number_of(record: &Event) -> u64 {
-    count_in(record, "n").unwrap_or_default()
+    number_in_tag(record, "n").unwrap_or_default()
 }
 
 /// Signs the record with this number. The record of a repair also says how many records are `lost`.
@@ -129,8 +115,7 @@ pub(super) fn record(keys: &Keys, number: u64, lost: Option<u64>, edits: &Edits,
     keys.sign(ROOM_RECORD, now, &tags.collect::<Vec<_>>(), &content)
 }
 
-/// Adds an id to a set, or removes it.
-fn include(ids: &mut BTreeSet<String>, id: &str, is_included: bool) {
+fn set_included(ids: &mut BTreeSet<String>, id: &str, is_included: bool) {
     if is_included {
         ids.insert(id.to_owned());
     } else {
@@ -139,7 +124,10 @@ fn include(ids: &mut BTreeSet<String>, id: &str, is_included: bool) {
 }
 
 impl RoomsState {
-    /// Returns the number of lost records that no repair has replaced.
+    fn is_behind(&self) -> bool {
+        self.newest_heard > self.last_number
+    }
+
     pub(super) fn unrepaired_records(&self) -> u64 {
         self.lost_records.saturating_sub(self.repaired_records)
     }
@@ -153,29 +141,29 @@ impl RoomsState {
 
         self.last_number = number_of(record);
         self.last_applied = Some((self.last_number, record.id()));
-        // Only the record of a repair has this tag. It says how many lost records are repaired in total.
-        let lost = count_in(record, "lost");
-        self.repaired_records = lost.unwrap_or(self.repaired_records);
+        // Only the record of a repair has this tag.
+        let repaired = number_in_tag(record, "lost");
+        self.repaired_records = repaired.unwrap_or(self.repaired_records);
 
         for (id, edit) in edits {
             let room = Arc::make_mut(self.rooms.entry(id.clone()).or_default());
             let was_purged = room.is_purged();
-            let had_freed = room.about.has_freed_place;
+            let was_exempt = room.about.is_exempt_from_limit;
 
-            // Keep `joined` up to date if the edit changes a person's membership.
             if let Edit::Person(key, person) = &edit
                 && let Some(key) = PublicKey::from_hex(key)
             {
-                let joined = self.joined.entry(key).or_default();
-                include(joined, &id, person.standing == Standing::Member);
+                let joined = self.rooms_by_member.entry(key).or_default();
+                set_included(joined, &id, person.standing == Standing::Member);
             }
 
             room.apply(edit);
-            include(&mut self.open, &id, !room.is(Flag::Private));
-            self.freed = self.freed + usize::from(room.about.has_freed_place) - usize::from(had_freed);
+            set_included(&mut self.public_ids, &id, !room.is(Flag::Private));
+            self.exempt_from_limit = self.exempt_from_limit + usize::from(room.about.is_exempt_from_limit)
+                - usize::from(was_exempt);
             // A room that the record of a repair edits is no longer damaged.
-            room.is_damaged &= lost.is_none();
-            include(&mut self.undoable, &id, room.about.deleted_at.is_some());
+            room.is_damaged &= repaired.is_none();
+            set_included(&mut self.undoable, &id, room.about.deleted_at.is_some());
             if room.is_purged() && !was_purged {
                 self.purged.push(id);
             }
@@ -210,50 +198,52 @@ impl Rooms {
     /// that record may have made a room private.
     pub(super) fn has_private(&self) -> bool {
         let state = self.state.read();
-        state.open.len() < state.rooms.len()
+        state.public_ids.len() < state.rooms.len()
             || state.unrepaired_records() > 0
-            || self.has_records() && state.newest_heard > state.last_number
+            || self.has_records() && state.is_behind()
     }
 
     pub(super) fn private_count(&self) -> usize {
         let state = self.state.read();
-        state.rooms.len().saturating_sub(state.open.len())
+        state.rooms.len().saturating_sub(state.public_ids.len())
     }
 
-    /// True if a key is a member of any room.
     pub(super) fn has_member(&self, key: &PublicKey) -> bool {
         self.state
             .read()
-            .joined
+            .rooms_by_member
             .get(key)
             .is_some_and(|ids| !ids.is_empty())
     }
 
-    pub(super) fn are_assigned(&self) -> bool {
-        self.are_assigned.load(SeqCst)
+    pub(super) fn has_assigned_audiences(&self) -> bool {
+        self.has_assigned_audiences.load(SeqCst)
     }
 
     /// Gives the stored events their audiences, unless the relay has no rooms or has done that already.
     pub(crate) async fn assign(&self, node: &Node) -> Result<(), Error> {
-        if !self.are_assigned() && self.is_active(&node.settings()) {
-            self.are_assigned
+        if !self.has_assigned_audiences() && self.is_active(&node.settings()) {
+            self.has_assigned_audiences
                 .store(audience::assign_stored(&*node.store).await?, SeqCst);
         }
         Ok(())
     }
 
-    /// Calls `take` with the ids of the rooms that are not private, and of those in which one of these keys is a
+    /// Calls `with_ids` with the ids of the rooms that are not private, and of those in which one of these keys is a
     /// member. An id may occur more than once.
     ///
-    /// `take` runs under the state's read lock.
+    /// `with_ids` runs under the state's read lock.
     pub(super) fn readable_by<T>(
         &self,
         keys: &[PublicKey],
-        take: impl FnOnce(&mut dyn Iterator<Item = &str>) -> T,
+        with_ids: impl FnOnce(&mut dyn Iterator<Item = &str>) -> T,
     ) -> T {
         let state = self.state.read();
-        let joined = keys.iter().filter_map(|key| state.joined.get(key)).flatten();
-        take(&mut state.open.iter().chain(joined).map(String::as_str))
+        let joined = keys
+            .iter()
+            .filter_map(|key| state.rooms_by_member.get(key))
+            .flatten();
+        with_ids(&mut state.public_ids.iter().chain(joined).map(String::as_str))
     }
 
     pub(crate) fn get(&self, id: &str) -> Option<Arc<Room>> {
@@ -264,7 +254,7 @@ impl Rooms {
     /// is behind, returns `false` instead.
     pub(super) fn ask(&self, id: &str, question: impl FnOnce(Option<&Room>) -> bool) -> bool {
         let state = self.state.read();
-        state.newest_heard <= state.last_number && question(state.rooms.get(id).map(|room| &**room))
+        !state.is_behind() && question(state.rooms.get(id).map(|room| &**room))
     }
 
     /// All rooms, in the order of their ids.
@@ -274,13 +264,16 @@ impl Rooms {
         rooms
     }
 
-    /// Returns the number of rooms that count towards `rooms.max`, and the number of the last record.
-    pub(crate) fn sizes(&self) -> (usize, u64) {
+    /// The number of rooms that count towards `rooms.max`.
+    pub(crate) fn count_towards_limit(&self) -> usize {
         let state = self.state.read();
-        (state.rooms.len() - state.freed, state.last_number)
+        state.rooms.len() - state.exempt_from_limit
     }
 
-    /// The id of the last record that was applied.
+    pub(crate) fn last_record_number(&self) -> u64 {
+        self.state.read().last_number
+    }
+
     pub(super) fn last_record(&self) -> Option<EventId> {
         self.state.read().last_applied.map(|(_, id)| id)
     }
@@ -309,13 +302,12 @@ impl Rooms {
 
     pub(crate) fn is_behind(&self) -> bool {
         let state = self.state.read();
-        state.newest_heard > state.last_number
+        state.is_behind()
     }
 
     /// Applies the records among a commit's changes. Call this before the commit's events are sent to subscribers,
     /// so that a removed member gets no later event.
     pub(crate) fn observe(&self, changes: &[Change]) {
-        // The authors of held replies follow the same commits.
         let has_first_held = self.held_authors.observe(changes);
         if self.reserved.observe(changes) || has_first_held {
             self.news.send_replace(());
@@ -337,9 +329,7 @@ impl Rooms {
                 self.has_records.store(true, SeqCst);
                 let number = number_of(&accepted.event);
                 let mut state = self.state.write();
-                // Apply only the very next record, and only if the state is not behind. Otherwise `read` catches
-                // up.
-                if number == state.last_number + 1 && state.newest_heard <= state.last_number {
+                if number == state.last_number + 1 && !state.is_behind() {
                     state.apply(&accepted.event);
                 }
                 state.newest_heard = state.newest_heard.max(number);
@@ -348,15 +338,15 @@ impl Rooms {
         }
 
         if let Some(offset) = changes.iter().rev().find_map(Change::offset) {
-            self.known_to.fetch_max(offset, SeqCst);
+            self.complete_up_to_offset.fetch_max(offset, SeqCst);
         }
     }
 
     /// Makes sure that the state has every record up to `offset`, which must be committed already.
     pub(super) async fn catch_up(&self, node: &Node, offset: i64) -> Result<(), Error> {
-        if offset > self.known_to.load(SeqCst) || self.is_behind() {
+        if offset > self.complete_up_to_offset.load(SeqCst) || self.is_behind() {
             self.read(node).await?;
-            self.known_to.fetch_max(offset, SeqCst);
+            self.complete_up_to_offset.fetch_max(offset, SeqCst);
         }
         Ok(())
     }
@@ -370,7 +360,7 @@ impl Rooms {
         self.own_key.get_or_init(|| own);
 
         let mut is_loaded = self.is_loaded.lock().await;
-        let mut window = WINDOWS[0];
+        let mut window = FIRST_WINDOW;
         // Each round loads all records if that is needed, and then asks for the next `window` of numbers. The loop
         // ends when the store has no further record.
         let mut loads = 0;
@@ -378,7 +368,7 @@ impl Rooms {
             if !*is_loaded {
                 loads += 1;
                 if loads > MAX_LOADS {
-                    return Err(Error::Engine(UNSTEADY.into()));
+                    return Err(Error::Engine(TOO_MANY_LOADS.into()));
                 }
 
                 Box::pin(self.held_authors.load(&*node.store)).await?;
@@ -395,7 +385,7 @@ impl Rooms {
                 *is_loaded = true;
             }
 
-            let (from, last, heard) = {
+            let (from, last, heard_before_query) = {
                 let state = self.state.read();
                 (state.last_number, state.last_applied, state.newest_heard)
             };
@@ -429,9 +419,9 @@ impl Rooms {
                         && (number <= state.last_number
                             || number == state.last_number + 1 && state.apply(record));
                 }
-                window = WINDOWS[1];
+                window = NEXT_WINDOW;
                 self.news.send_replace(());
-            } else if state.newest_heard == heard || state.newest_heard <= state.last_number {
+            } else if state.newest_heard == heard_before_query || !state.is_behind() {
                 // The store has no further record, and the observer has reported none since the query began.
                 state.newest_heard = state.last_number;
                 return Ok(());

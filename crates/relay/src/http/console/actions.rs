@@ -1,9 +1,5 @@
-//! Handles the forms with which operators change the relay's settings in the web console (RELAY-67).
-//!
-//! A *change* sets one *entry* of a *subject*: for example, it bans one key (the entry) among the authors (the
-//! subject). An *action* is the group of changes that one form makes. Each change has a number, and an action has that
-//! of its first change. The settings are stored as a stream of `Record`s, and a change is one kind of record.
-//! `Console` is the request of a signed-in operator, and `console.by` is that operator.
+//! Handles the forms with which operators change the relay's settings in the console (RELAY-67). One form makes one
+//! action.
 //!
 //! A form with check boxes is a *selection*. It sends each ticked row as `entry` and every row as `listed`, and it
 //! sends `all` if "Select all" is ticked. Each of its buttons sends a `choice`: a subject, a space and a decision.
@@ -145,7 +141,7 @@ pub(super) async fn change(console: Console, form: Bytes) -> Page {
     // A form needs confirmation in three cases:
     // 1. It has the field `ask`. An `allow` is exempt, unless it has a side effect, such as lifting a ban.
     // 2. It has several entries.
-    // 3. It deletes events from the quarantine, where a ban keeps the events that it hides. That cannot be undone.
+    // 3. It deletes events from the quarantine, which cannot be undone.
     // The confirmation page submits the form again, with the field `confirmed`.
     let needs_confirmation = !field(&form, "ask").is_empty()
         && (submitted.decision != "allow" || confirm::side_effect(&console, &submitted.changes[0]).is_some())

@@ -1,12 +1,8 @@
 //! The page on which an operator reviews a wave of spam: the new keys, or the arrivals with one text, word or IP
-//! address (RELAY-62). An *arrival* is an event that was stored recently, whatever date it claims.
+//! address (RELAY-62).
 //!
-//! The page belongs to the operators' web console, and `Console` is the request of an operator who is signed in. Each
-//! node (a process of the relay) remembers a limited number of arrivals. The `pub(super)` items also serve the
-//! console's other pages.
-//!
-//! A *new key* is an author whose first event arrived in the chosen period. An arrival holds only a summary of its
-//! event, so the event is read by its *offset*, its position in the store's change log.
+//! A *new key* is an author whose first event arrived in the chosen period. An [`Arrival`] holds only a summary of its
+//! event, so the event is read by its offset.
 
 use std::collections::HashSet;
 
@@ -26,7 +22,7 @@ use crate::{
         html::{ago, counted, number},
         queries::RecentArrivals,
     },
-    node::{Arrival, TOGETHER},
+    node::{Arrival, CHANGES_PER_ACTION},
     settings::{Operator, Subject, Value, shown_text},
     text::has_word,
 };
@@ -170,7 +166,6 @@ pub(super) async fn page(console: Console) -> Page {
             };
             (format!("Arrivals with “{word}”"), about, false, each(&has))
         } else if let Ok(network) = address.parse::<IpNet>() {
-            // The empty entry asks whether the operator may block IP addresses in general.
             if !console.may(Subject::Address, "", Value::Denied) {
                 return console
                     .problem(
@@ -179,7 +174,6 @@ pub(super) async fn page(console: Console) -> Page {
                     )
                     .await;
             }
-            // `sender` returns the IP address from which an arrival came, if the node knows it.
             let sender = recent.senders();
             let block = decide(Subject::Address, &address, "deny", "Block this address…");
             (
@@ -198,12 +192,9 @@ pub(super) async fn page(console: Console) -> Page {
             )
         };
 
-    // A page has `TOGETHER` rows. That is the most changes that one submitted form can make, so an operator can ban a
-    // whole page at once. `pages` has the links to the neighbouring pages.
-    let (shown, pages) = paged(&console, "page", &found, TOGETHER);
+    // A page has as many rows as one form can change, so an operator can ban a whole page at once.
+    let (shown, pages) = paged(&console, "page", &found, CHANGES_PER_ACTION);
 
-    // Read the events of the shown rows, and the names of the people in them. `at` reads events by offset, and keeps
-    // those that pass its test.
     let events = console
         .queries()
         .at(shown.iter().map(|(arrival, _)| arrival.offset).collect(), |_| {
@@ -242,6 +233,5 @@ pub(super) async fn page(console: Console) -> Page {
         (about)
         div.card #page { (selection(shown.iter().filter_map(row).collect(), &choices, "None in this period.")) (pages) }
     };
-    // "Overview" is the tab of the console that is highlighted.
     console.page("Overview", &title, body).await
 }

@@ -1,7 +1,4 @@
-//! Describes in words what an operator has done (RELAY-67). An *action* is the group of changes that one form or command made.
-//!
-//! A change sets one *entry* (such as a key or a word) of a *subject* (such as the authors or the words). An action is
-//! never empty. `foreign` marks text that somebody else wrote, and `People` has the names of keys.
+//! Describes in words what an operator has done (RELAY-67). An action is never empty.
 
 use maud::{Markup, html};
 
@@ -95,7 +92,6 @@ fn object(people: &People, record: &HistoryEntry) -> Markup {
     if subject == Subject::Removal {
         return html! { (entry) };
     }
-    // The entry of a right is its holder (a key or a role), a space, and the role or NIP-86 method that is granted.
     if let (Subject::Right, Some((holder, right))) = (subject, entry.split_once(' ')) {
         return html! {
             @if METHODS.iter().any(|(name, _)| *name == right) { "the method " } @else { "the role " }
@@ -113,6 +109,6 @@ fn object(people: &People, record: &HistoryEntry) -> Markup {
             _ => { "the " (noun(record)) " " },
         }
         (link(people, subject, entry))
-        @if let Some(end) = record.ends { " for " (duration((end - record.at).max(0))) }
+        @if let Some(end) = record.new_end { " for " (duration((end - record.at).max(0))) }
     }
 }

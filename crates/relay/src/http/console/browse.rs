@@ -1,9 +1,4 @@
-//! The pages of an author and of an event in the operators' web console, and the search that leads to them.
-//!
-//! `Console` is the request of a signed-in operator. `console.may(subject, "", Value::Denied)` asks whether that
-//! operator may ban things of that type, and decides whether a button is shown. `decide` draws such a button.
-//!
-//! The first argument of `console.page` is the tab to highlight. It is empty because these pages belong to no tab.
+//! The console's pages of an author and of an event, and the search that leads to them.
 
 use axum::extract::Path;
 use esker_nostr::{
@@ -49,7 +44,6 @@ pub(super) async fn find(console: Console) -> Page {
         }
     }
 
-    // `author` parses a public key, and `event` parses an event's id.
     let path = match (author(&text), event(&text)) {
         // Hexadecimal text parses as both. It is taken as a key unless an event has that id.
         (Ok(key), Ok(id)) if queries.events(vec![id]).await?.is_empty() => format!("/admin/author/{key}"),
@@ -97,9 +91,7 @@ pub(super) async fn of_author(console: Console, Path(key): Path<String>) -> Page
     )?;
     let people = queries.people(events::people_in(&profile)).await?;
 
-    // `Some(true)` if an operator has allowed the author, `Some(false)` for a ban, and `None` without a decision.
     let decided = console.settings.stored.allows(Target::Author(key));
-    // The operator's permission is checked for the ban of this particular author, with an empty reason.
     let change = Change::new(Subject::Author, &entry, Some(Value::Denied(String::new())));
     let affected = Affected::by(&console, std::slice::from_ref(&change)).await?;
     let stored = affected.text();
@@ -110,7 +102,7 @@ pub(super) async fn of_author(console: Console, Path(key): Path<String>) -> Page
             .is_ok();
 
     // The count covers all events that a ban would hide, so it includes private ones, which the list omits. It excludes
-    // withdrawals (deletion requests and requests to vanish), which a ban never hides.
+    // withdrawals, which a ban never hides.
     let listed = latest.iter().filter(|event| !is_withdrawal(event.kind())).count();
     let unlisted = affected.events.map(|count| count.saturating_sub(listed as u64));
     // This page does not list the files, so a ban that hides any asks first.
@@ -165,7 +157,6 @@ pub(super) async fn of_event(console: Console, Path(id): Path<String>) -> Page {
     }
     let entry = id.to_string();
     let people = console.queries().people(events::people_in(&found)).await?;
-    // True if no operator has allowed or banned the event.
     let is_open = console.settings.stored.allows(Target::Event(id)).is_none();
 
     let body = html! {

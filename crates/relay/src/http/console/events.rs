@@ -1,8 +1,5 @@
-//! Shows each event in the operators' web console, in the form that suits its kind, such as a profile, a note or a
-//! reaction (RELAY-61).
-//!
-//! `Console` is the request of a signed-in operator. `People` maps public keys to the names in their profiles.
-//! `foreign` renders text that somebody else wrote, isolated so that its writing direction cannot reorder the page.
+//! Shows each event in the console, in the form that suits its kind, such as a profile, a note or a reaction
+//! (RELAY-61).
 
 use esker_nostr::{Event, EventFields, EventId, PublicKey, kind};
 use maud::{Markup, html};

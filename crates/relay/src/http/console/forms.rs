@@ -1,11 +1,8 @@
-//! The lists and forms that the pages of the *console*, the relay's web interface for operators, share.
+//! The lists and forms that the pages of the console share.
 //!
-//! The forms post to `/admin/change` (`actions.rs`). Each names a *subject* (such as authors or words), one or more
-//! *entries* of it (such as a key), and a *decision* (such as `allow`, `deny`, or `clear` to take a decision back). The
-//! form field `ask` requests a confirmation page before the change is made.
-//!
-//! `Console` is the context of one request, with its URL and its operator. `People` renders links to authors, and
-//! `foreign` renders text that somebody else wrote.
+//! The forms post to `/admin/change` (`actions.rs`). Each names a [`Subject`], one or more of its entries, and a
+//! *decision*, such as `allow`, `deny`, or `clear` to take a decision back. The field `ask` requests a confirmation
+//! page before the change is made.
 
 use axum::response::{IntoResponse, Response};
 use hyper::{
@@ -103,7 +100,6 @@ pub(crate) fn choice(subject: Subject, decision: &str, label: &str) -> Markup {
 
 /// A [`choice`] that bans the selected rows, if the operator may do that.
 pub(crate) fn ban(console: &Console, subject: Subject, label: &str) -> Markup {
-    // The empty entry asks about the subject in general.
     html! { @if console.may(subject, "", Value::Denied) { (choice(subject, "deny", label)) } }
 }
 

@@ -1,12 +1,7 @@
 //! An operator's request, and the frame around each page of the console (RELAY-61).
 //!
-//! The *console* is the web interface at `/admin`. Each of its handlers takes a `Console`, whose extraction checks that
-//! an operator is signed in. After an *action* (the changes of one form), the browser is redirected to the page that it
-//! came from, and the frame shows a notice about that action.
-//!
-//! An *operator* may change some of the relay's settings, and an *admin* is an operator with every permission. The
-//! `Site` is the state that all HTTP handlers share. `foreign` safely shows text that somebody else wrote, and `mark`
-//! is the relay's icon.
+//! Each handler takes a [`Console`], whose extraction checks that an operator is signed in. After an action, the
+//! browser is redirected to the page that it came from, and the frame shows a notice about that action.
 
 use std::sync::Arc;
 
@@ -77,7 +72,6 @@ impl IntoResponse for Failed {
 /// The request of an operator who is signed in.
 pub(crate) struct Console {
     pub(crate) site: Arc<Site>,
-    /// The operator.
     pub(crate) by: Operator,
     /// The settings when the request began.
     pub(crate) settings: Arc<Settings>,
@@ -110,7 +104,6 @@ impl Console {
         ConsoleQueries::new(&self.site.relay, self.by)
     }
 
-    /// The URL's query string.
     pub(crate) fn query(&self) -> &str {
         self.uri.query().unwrap_or_default()
     }
@@ -150,19 +143,17 @@ impl Console {
         notice.redirect(&with_fields(&self.back(form), &[]))
     }
 
-    /// Returns `true` if the relay takes uploads, in which case the site has an `interceptor` for their requests.
+    /// Returns `true` if the relay takes uploads.
     pub(crate) fn has_files(&self) -> bool {
-        self.site.surface.interceptor.is_some()
+        self.site.features.interceptor.is_some()
     }
 
-    /// Returns `true` for an admin. The test is the permission `Inspect`, to see other people's data, which only admins
-    /// have.
     pub(crate) fn is_admin(&self) -> bool {
         self.settings.may(self.by, Action::Inspect).is_ok()
     }
 
-    /// Returns `true` if the operator may give an entry of this subject such a value. For example,
-    /// `may(Subject::Author, "", Value::Denied)` asks whether the operator may ban authors in general.
+    /// Returns `true` if the operator may give an entry of this subject such a value. An empty entry asks about the
+    /// subject in general.
     pub(crate) fn may(&self, subject: Subject, entry: &str, value: fn(String) -> Value) -> bool {
         let change = Change::new(subject, entry, Some(value(String::new())));
         self.settings.check_permission(self.by, &change).is_ok()

@@ -1,13 +1,4 @@
 //! The history of operators' actions, with what each did to events, and the buttons that undo them.
-//!
-//! A *change* sets one *entry* of the relay's settings, such as the ban of one author. Its *subject* is the type of
-//! that entry. Changes are numbered, and the history has a `HistoryEntry`, or *record*, for each. An *action* is the
-//! group of changes that one form or command made.
-//!
-//! A ban does not delete events at once. It hides them in the *quarantine*, as a *case* that has the number of that
-//! change. An undo restores them, until the undo period ends or an admin *purges* the case, which deletes it.
-//!
-//! `Console` is the context of one request to the web console, and `console.by` is the signed-in operator.
 
 use esker_nostr::{Event, PublicKey};
 use maud::{Markup, html};
@@ -23,11 +14,10 @@ use crate::{
     http::html::ago,
     services::moderation,
     services::retention::Timeline,
-    settings::{Effect, HistoryEntry, Hold, Subject, author, key_of},
+    settings::{CaseState, Effect, HistoryEntry, Subject, author, key_of},
     text::{duration, events_and_files},
 };
 
-/// The actions on one page.
 const ACTIONS_PER_PAGE: usize = 30;
 
 /// The changes that are listed of each action.
@@ -60,7 +50,6 @@ pub(super) async fn notice(console: &Console, action: i64) -> Result<Markup, Fai
 /// the entry, or if the page's notice already describes it.
 pub(super) async fn decision(console: &Console, subject: Subject, entry: &str) -> Result<Markup, Failed> {
     let latest = console.settings.stored.history.latest(subject, entry);
-    // The URL parameter `DONE` has the number of the action in the notice.
     let is_told = |record: &HistoryEntry| console.parameter(super::frame::DONE) == record.action.to_string();
     let Some(record) = latest.filter(|record| record.change.value.is_some() && !is_told(record)) else {
         return Ok(html! {});
@@ -79,7 +68,6 @@ pub(super) async fn decision(console: &Console, subject: Subject, entry: &str) -
 /// The people whose names a change's description needs: the person it is about, and the operator who made it.
 fn people_in(record: &HistoryEntry) -> impl Iterator<Item = PublicKey> {
     let is_about_key = matches!(record.change.subject, Subject::Author | Subject::Right);
-    // An author's entry is a public key. A right's entry is its holder, a space, and what the holder is given.
     let holder = record.change.entry.split(' ').next().filter(|_| is_about_key);
     holder
         .and_then(|holder| author(holder).ok())
@@ -103,10 +91,9 @@ async fn describe(
     };
     let timeline = Timeline::read(&console.site.node).await?;
 
-    // Returns when the hidden events and files of a change will be deleted, if they are still there. Only the time for
-    // which the relay has run counts towards that, and `timeline` measures it.
+    // When the hidden events and files of a change will be deleted, if they are still there.
     let deleted_at = |record: &HistoryEntry| {
-        let Hold::Since(since) = settings.hold(record.number) else {
+        let CaseState::Since(since) = settings.case_state(record.number) else {
             return None;
         };
         let left = settings.undo_seconds() - timeline.elapsed(since);
@@ -149,7 +136,6 @@ async fn describe(
     }
     let people = queries.people(keys).await?;
 
-    // Renders one action.
     let item = |(action, examples): (&&[&HistoryEntry], Vec<Event>)| {
         // The action's cases that can still be restored, each with the time of its deletion.
         let held: Vec<_> = action
@@ -169,7 +155,7 @@ async fn describe(
         } else {
             ("They", "are")
         };
-        // The content of the form that purges these cases. To "deny" an entry of `Subject::Quarantine` is to purge it.
+        // To deny an entry of `Subject::Quarantine` is to purge it.
         let purge = html! { @for (case, _) in &held { (hidden("entry", &case.to_string())) } button.danger { "Delete forever…" } };
 
         html! {
@@ -216,7 +202,6 @@ fn undo(console: &Console, action: &[&HistoryEntry]) -> Markup {
             )
             .is_ok()
     };
-    // The changes that the button undoes.
     let undoable: Vec<_> = action
         .iter()
         .copied()

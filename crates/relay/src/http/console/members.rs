@@ -1,11 +1,4 @@
-//! The page of the operators' web console that lists the relay's members (RELAY-65).
-//!
-//! A *member* is an author whom an operator, the configuration or an invite has allowed, or who has a role. An
-//! *operator* may change the relay's settings, and a *role* is a named set of such permissions.
-//!
-//! `Console` is the request of a signed-in operator, and `settings.stored` has the decisions that operators have made
-//! at run time. Each decision is about one *entry* of a `Subject`, such as the key of an author. The forms on this page
-//! submit such decisions. `foreign` safely shows text that somebody else wrote.
+//! The console's page that lists the relay's members (RELAY-65).
 
 use esker_nostr::PublicKey;
 use maud::{Markup, html};
@@ -75,16 +68,13 @@ pub(super) async fn page(console: Console) -> Page {
         }
     };
 
-    // The empty entry asks whether the operator may allow authors in general.
     let may_allow = console.may(Subject::Author, "", Value::Allowed);
-    // The field `ask` requests a confirmation page if adding the member overrides an earlier decision, such as a ban.
     let new = html! {
         (labelled("Public key", &html! { input name="entry" required placeholder="npub1…"; })) (reason(""))
         (hidden("ask", "yes")) button.main { "Add the member" }
     };
 
-    // A group of authors in the configuration can include everybody whom some keys follow (`follows_of`).
-    // `settings.members()` leaves those out, and the page says so.
+    // `members` leaves out those who come from contact lists, and the page says so.
     let body = html! {
         p {
             (counted(all.len() as u64, "member")) ". "

@@ -1,11 +1,4 @@
-//! The first page of the operators' web console: the relay's figures, and what stands out among the latest arrivals
-//! (RELAY-62).
-//!
-//! An *arrival* is a recently stored event, whatever date it claims. It is known by its *offset* in the store's change
-//! log. A *finding* is the result of one health check. A `Tally` counts the arrivals that share an author, a text or an
-//! IP address.
-//! `Console` is the request of a signed-in operator. A *report* is a user's complaint about an event or an author
-//! (NIP-56). The *node* is this relay process, of which several may share a store.
+//! The console's first page: the relay's figures, and what stands out among the latest arrivals (RELAY-62).
 
 use esker_dashboard::internal::refreshing;
 use esker_events_api::Stats;
@@ -133,17 +126,13 @@ fn figures_of(console: &Console, stats: &Stats) -> Markup {
 /// `GET /admin`.
 pub(super) async fn page(console: Console) -> Page {
     let queries = console.queries();
-    // The span of time whose arrivals are shown, as chosen in the URL.
     let period = Period::of(&console);
     let (stats, reports) = tokio::try_join!(console.site.node.store.stats(), queries.reports())?;
-    // A notice if private rooms have open reports that this operator cannot read.
     let private = private_reports(&console).await?;
     let findings = health::report(&console.site).await;
 
     // Group the period's arrivals into four lists: new keys, repeated texts, active authors and busy addresses.
-    // `recent.by` returns a tally for each value, sorted by the number of authors and then of events, highest first.
     let recent = period.recent(&console);
-    // `unknown` counts the authors who have not been checked for earlier events yet.
     let (new_keys, unknown) = arrivals::new_keys(&console, &recent);
     let mut authors = recent.by(|arrival| Some(arrival.author));
     // The new keys, each with the offset of its latest event, newest first.
@@ -154,7 +143,6 @@ pub(super) async fn page(console: Console) -> Page {
         .collect();
     newest.sort_unstable_by(|a, b| b.cmp(a));
 
-    // `text` is a fingerprint of the content, which is equal for nearly identical texts.
     let mut texts = recent.by(|arrival| arrival.text);
     texts.retain(|(_, tally)| tally.events >= REPEATS);
 

@@ -1,6 +1,4 @@
-//! The page of the operators' web console with the open reports (NIP-56), grouped by their *target*, the event,
-//! person or file that they are about (RELAY-63). A report is *open* until an operator dismisses it or decides about its
-//! target. A *room* is a NIP-29 group.
+//! The console's page with the open reports (NIP-56), grouped by their [`ReportTarget`] (RELAY-63).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +16,7 @@ use crate::{
         people::People,
         queries::{REPORTS, ReportTarget, Reported, dismissal_name},
     },
-    node::TOGETHER,
+    node::CHANGES_PER_ACTION,
     settings::{Subject, Value},
 };
 
@@ -98,9 +96,6 @@ pub(super) fn target_link(people: &People, target: ReportTarget) -> Markup {
 }
 
 /// Shows a reported event, person or file, the reports about it, and the buttons that settle them.
-///
-/// `foreign` isolates text that a client wrote. `console.may` with an empty entry asks whether the operator may make
-/// that kind of decision in general.
 fn card(console: &Console, people: &People, reported: &Reported, event: Option<&Event>) -> Markup {
     // The keys that have given each reason. Up to eight reasons become badges, each with its number of keys.
     let mut reasons: BTreeMap<&str, BTreeSet<_>> = BTreeMap::new();
@@ -125,9 +120,9 @@ fn card(console: &Console, people: &People, reported: &Reported, event: Option<&
             }
         }
     };
-    // One form can make at most `TOGETHER` changes. The field `confirmed` skips the confirmation page.
+    // One form can make at most `CHANGES_PER_ACTION` changes. The field `confirmed` skips the confirmation page.
     let dismissal = html! {
-        @for report in reported.reports.iter().take(TOGETHER) { (hidden("entry", &report.id.to_string())) }
+        @for report in reported.reports.iter().take(CHANGES_PER_ACTION) { (hidden("entry", &report.id.to_string())) }
         (hidden("about", &dismissal_name(reported.target))) (hidden("confirmed", "yes"))
         button { "Dismiss" }
     };

@@ -93,19 +93,17 @@ async fn signer(
     // The operator may have signed out, lost a role or replaced the secret on another node a moment ago.
     node.read_changes().await?;
 
-    // `version` identifies the latest rotation of the key. `read_changes` has just brought it up to date.
-    let version = node.settings().stored.sessions_rotated_at;
+    let rotated_at = node.settings().stored.sessions_rotated_at;
     let mut known = session_key.lock().await;
-    if let Some((_, signer)) = known.as_ref().filter(|(loaded, _)| *loaded == version) {
+    if let Some((_, signer)) = known.as_ref().filter(|(loaded, _)| *loaded == rotated_at) {
         return Ok(signer.clone());
     }
 
     let signer = Signer::load(&node.coordination, SESSION_KEY, node.clock.clone()).await?;
-    Ok(known.insert((version, signer)).1.clone())
+    Ok(known.insert((rotated_at, signer)).1.clone())
 }
 
-/// Creates a token that is valid until a time. No two are the same.
-fn token(signer: &Signer, operator: Operator, purpose: &str, until: i64) -> String {
+fn new_token(signer: &Signer, operator: Operator, purpose: &str, until: i64) -> String {
     let tags = [
         vec!["p".to_owned(), operator.into()],
         vec!["expiration".to_owned(), until.to_string()],
@@ -137,7 +135,6 @@ async fn check_token(site: &Site, token: &str, purpose: &str) -> Result<Option<(
         .and_then(|tag| tag.value());
     let operator = named.map(|named| Operator::from(named.to_owned()));
     let id = event.id().to_string();
-    // `Action::Look` is the basic right that every operator has.
     let is_valid =
         |operator: &Operator| !node.has_used(&id) && node.settings().may(*operator, Action::Look).is_ok();
     Ok(operator.filter(is_valid).map(|operator| (operator, id)))
@@ -155,7 +152,7 @@ pub async fn sign_in_path_of(store: &Store, clock: Clock, operator: Operator) ->
     let signer = Signer::load(store, SESSION_KEY, clock).await?;
     Ok(format!(
         "/admin/session?{LINK_PARAMETER}={}",
-        token(&signer, operator, LINK_PARAMETER, until)
+        new_token(&signer, operator, LINK_PARAMETER, until)
     ))
 }
 
@@ -224,7 +221,7 @@ pub(super) async fn sign_in(State(site): State<Arc<Site>>, request: Request) -> 
         return refuse(REPLAYED);
     }
 
-    begin(&site, operator, &parts.headers).await
+    begin_session(&site, operator, &parts.headers).await
 }
 
 /// `GET /admin/session`: the page of a link from [`sign_in_path`]. Its script posts the link, so that a program that
@@ -248,7 +245,7 @@ async fn use_link(site: &Site, token: &str, headers: &HeaderMap) -> Page {
         .map_err(Failed::hidden)?
     {
         Some((operator, id)) if site.node.use_token(id.clone()).await? => {
-            begin(site, operator, headers).await
+            begin_session(site, operator, headers).await
         }
         _ => Ok(invalid_link()),
     }
@@ -261,9 +258,8 @@ fn invalid_link() -> Response {
     )
 }
 
-/// Begins a session by setting its cookie.
-async fn begin(site: &Site, operator: Operator, headers: &HeaderMap) -> Page {
-    let token = token(
+async fn begin_session(site: &Site, operator: Operator, headers: &HeaderMap) -> Page {
+    let token = new_token(
         &signer(site).await?,
         operator,
         SESSION_COOKIE,
@@ -271,11 +267,12 @@ async fn begin(site: &Site, operator: Operator, headers: &HeaderMap) -> Page {
     );
 
     // The cookie is restricted to HTTPS if the browser uses it. The evidence is a proxy's header, the page's origin, or
-    // one of the relay's configured URLs that names the requested host (`is_asked`).
+    // a configured URL.
     let origin = headers
         .get(ORIGIN)
         .and_then(|origin| Url::parse(origin.to_str().ok()?));
-    let is_asked = |url: &&Url| Url::of_request(headers).is_some_and(|host| url.has_server_of(&host));
+    let names_requested_host =
+        |url: &&Url| Url::of_request(headers).is_some_and(|host| url.has_server_of(&host));
     let is_encrypted = headers
         .get(FORWARDED_PROTO)
         .is_some_and(|scheme| scheme == "https")
@@ -285,7 +282,7 @@ async fn begin(site: &Site, operator: Operator, headers: &HeaderMap) -> Page {
             .fixed
             .urls
             .all()
-            .filter(is_asked)
+            .filter(names_requested_host)
             .chain(&origin)
             .any(Url::is_encrypted);
 

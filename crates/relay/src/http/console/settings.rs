@@ -1,17 +1,7 @@
 //! The page with the settings in force, each with its origin (RELAY-64). Operators see the forms that they may use.
 //!
-//! This page belongs to the operators' web console. A setting comes from the configuration (`settings.rules`), unless
-//! an operator has overridden it at run time (`settings.stored`). Its *origin* says which of the two applies.
-//!
-//! An override names a *subject* and an *entry* of it, such as `Subject::Relay` and `name`. A form with the decision
-//! `text` sends the new value in its field `reason`. The decision `clear` removes the override.
-//!
-//! A *right* is a role or a single management method (NIP-86). A *grant* gives a right to a *holder*, which is a key or
-//! a role. An *operator* may manage the relay, by a grant or by the configuration. An *admin* has every right.
-//!
-//! The helpers come from other modules. `console.may` tells whether the signed-in operator may set an entry.
-//! `form(subject, decision, fields)` renders a form, and `decide` a form with only a button. `foreign` shows text that
-//! somebody else wrote. `People` has the names with which keys are shown.
+//! A setting comes from the configuration, unless an operator has overridden it. A form with the decision `text` sends
+//! the new value in its field `reason`, and the decision `clear` removes the override.
 
 pub(super) mod description;
 mod lists;
@@ -36,7 +26,6 @@ use crate::{
 /// `GET /admin/settings`.
 pub(super) async fn page(console: Console) -> Page {
     let settings = &console.settings;
-    // The settings that are lists. Each gets a card.
     let lists = lists::all(&console);
 
     // Look up the names of all keys that the page shows. `author` fails for a holder that is a role.
@@ -130,7 +119,7 @@ fn access_row(console: &Console, people: &People, entry: &str, is_limited: bool)
         _ => "",
     };
 
-    // The button switches to the other choice. The field `ask` requests a confirmation page.
+    // The button switches to the other choice.
     let (other, whom) = if is_limited {
         (ALL, "everyone")
     } else {
@@ -152,7 +141,6 @@ fn operators(console: &Console, people: &People) -> Markup {
     let is_admin = console.is_admin();
     let row = |what: Markup, origin: Markup, button: Markup| html! { div.row { div.grow { (what) div.small { (origin) } } @if is_admin { (button) } } };
 
-    // Three kinds of rows: the operators that the configuration names, the grants made at run time, and the roles.
     let configured = settings.configured_operators().map(|(key, name)| {
         row(
             html! { (people.link(key)) " with every right" },
@@ -203,11 +191,10 @@ fn operators(console: &Console, people: &People) -> Markup {
 
 /// The card with every key of the configuration. A key without an origin has its default, and is listed separately.
 fn configuration(values: &[Configured]) -> Markup {
-    // `rows(true)` are the keys that were set, and `rows(false)` those with their defaults.
-    let rows = |is_chosen: bool| {
+    let rows = |is_set: bool| {
         let rows = values
             .iter()
-            .filter(move |value| value.origin.is_some() == is_chosen);
+            .filter(move |value| value.origin.is_some() == is_set);
         rows.map(|Configured { key, value, origin }| {
             html! { div.row { code { b { (key) } " = " (foreign(&excerpt(value, 300))) } @if let Some(origin) = origin { span.small { (foreign(origin)) } } } }
         })

@@ -1,12 +1,7 @@
-//! The "Work" page of the operators' web console, which shows the relay's background work (RELAY-66).
+//! The console's page "Work", which shows the services and the slow queries (RELAY-66).
 //!
-//! The page has the status of the *services* (background tasks, such as mirrors and hooks) and the slow queries. It
-//! also embeds the pages of `esker dashboard` for the jobs, streams, locks and schedules in the relay's coordination
+//! It also embeds the pages of `esker dashboard` for the jobs, streams, locks and schedules in the relay's coordination
 //! store. These may contain the data of others, so operators who are not admins see only the job counts (RELAY-32).
-//!
-//! `Console` is the request of a signed-in operator. A *node* is one process of the relay. The dashboard's errors are
-//! pairs of an HTTP status and a text. `foreign` renders text that somebody else wrote, isolated so that it cannot
-//! reorder the text around it.
 
 use axum::{body::Bytes, response::IntoResponse as _};
 use esker_coord_runtime::{Inspection, QueueInspection, engine, inspect_without_streams};
@@ -47,7 +42,7 @@ pub(super) async fn page(console: Console) -> Page {
         };
     }
 
-    // An inspection summarises the store. The streams are left out, because there may be very many.
+    // The streams are left out, because there may be very many.
     let inspection = inspect_without_streams(store).await?;
     let body = if console.is_admin() {
         match dashboard::overview(store, &inspection).await {
@@ -75,7 +70,7 @@ pub(crate) fn counts(queue: &QueueInspection) -> String {
     format!("{ready} ready, {scheduled} scheduled, {running} running, {dead} dead")
 }
 
-/// The coloured label for a service's health. `Elsewhere` means that the service does not run on this node.
+/// The coloured label for a service's health.
 pub(crate) fn badge(health: Health) -> Markup {
     html! {
         @match health {
@@ -106,8 +101,7 @@ async fn services(console: &Console, inspection: &Inspection) -> Result<Markup, 
     // The engine's controls have the settings of the queues, and leave out the schedules (CD-11).
     let controls = engine(&node.coordination).controls().await?;
 
-    // A *panel* draws the card of one feature, such as hooks. It takes the statuses that it shows out of `statuses`.
-    let panels = console.site.surface.panels.iter();
+    let panels = console.site.features.panels.iter();
     let cards: Vec<_> = panels
         .map(|panel| panel.card(&mut statuses, inspection, &controls))
         .collect();

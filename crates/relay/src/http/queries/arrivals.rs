@@ -1,7 +1,4 @@
-//! Counts the *arrivals*, the recently stored events, by author, text or IP address, for the web console (RELAY-62).
-//!
-//! Each *node* (process of the relay) remembers up to `REMEMBERED` arrivals in memory. An arrival's *offset* is its
-//! position in the store's change log, which begins at 1.
+//! Counts the arrivals by author, text or IP address, for the console (RELAY-62).
 
 use std::{
     cmp::Reverse,
@@ -108,7 +105,6 @@ impl<'n> RecentArrivals<'n> {
     /// Returns a function that finds the IP address from which an arrival came. For IPv6, that is the sender's /64 network.
     pub(crate) fn senders(&self) -> impl Fn(&Arrival) -> Option<IpNet> + use<> {
         let sender = self.node.arrivals.senders();
-        // `subscriber_network` clears the last 64 bits of an IPv6 address, and leaves an IPv4 address as it is.
         move |arrival| match subscriber_network(sender(arrival)?) {
             address @ IpAddr::V4(_) => Some(address.into()),
             network @ IpAddr::V6(_) => IpNet::new(network, 64).ok(),

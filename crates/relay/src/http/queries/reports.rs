@@ -1,9 +1,7 @@
 //! The reports of clients (NIP-56), by what they are about (RELAY-63).
 //!
-//! A report's *target* is an event, a person or a file. A report is *open* for each of its targets until an operator
-//! dismisses it there, bans the person, or decides about the event or file. A *room* is a NIP-29 group, and an event's *audience* is the room to which it belongs.
-//! `ConsoleQueries` reads the store for the web console, as one operator sees it. Its `visibility` decides which
-//! rooms that operator can see, and its `each` visits the visible events that match a filter.
+//! A report is *open* for each of its [targets](ReportTarget) until an operator dismisses it there, bans the person, or
+//! decides about the event or file.
 
 use std::{
     cmp::Reverse,
@@ -141,10 +139,9 @@ impl ConsoleQueries<'_> {
         let store = &*self.relay.node.store;
         let mut unseen = HashMap::new();
         let mut pager = Pager::new(Query::new([Filter::default().kinds([REPORT]).limit(REPORTS)]));
-        // A `Reach` says where a query searches: here in every room, but not outside rooms (`false`).
+        // The query searches in every room, but not outside rooms.
         let read = |query| audience::page(store, query, [Reach::new(false, Among::Everything)].into());
         while let Some(page) = pager.read(read).await? {
-            // Wait until the known memberships of rooms are at least as new as the page.
             self.visibility.catch_up(page.as_of).await?;
             for json in &page.events {
                 let report = Canonical::new(json);
@@ -183,7 +180,6 @@ impl ConsoleQueries<'_> {
         let node = &self.relay.node;
         let settings = node.snapshot();
         let is_open = |report: EventId, target: ReportTarget| {
-            // `allows` is `None` until an operator has allowed or banned the event or file.
             let is_judged = match target {
                 ReportTarget::Author(key) => settings.is_banned(&key),
                 ReportTarget::Event(id) | ReportTarget::File(id) => {

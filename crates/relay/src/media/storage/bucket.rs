@@ -1,7 +1,6 @@
 //! Files in a bucket of S3. Each request has a signed URL, which no error shows.
 //!
-//! Each uploaded file is one object, whose key ends in the file's random name. A *spool* is the local file that holds
-//! an upload until it is complete.
+//! Each uploaded file is one object, whose key ends in the file's random name.
 
 mod direct;
 mod download;

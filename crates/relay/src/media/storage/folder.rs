@@ -1,5 +1,4 @@
-//! Keeps the bytes of uploaded files in one folder, under random names. A `Spool` is an open file that takes an upload
-//! while it arrives.
+//! Keeps the bytes of uploaded files in one folder, under random names.
 
 use std::{
     fs::{self, File},

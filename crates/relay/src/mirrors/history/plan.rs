@@ -16,8 +16,7 @@ use crate::{
     url::{OwnUrls, Url},
 };
 
-/// The most entries that are read of one list, and the most relays of all lists together.
-const LIST_MAX: usize = 12;
+const ENTRIES_PER_LIST: usize = 12;
 const SOURCES_MAX: usize = 48;
 const URL_BYTES_MAX: usize = 200;
 
@@ -39,12 +38,10 @@ pub(super) struct Source {
     /// The URL without the secrets that an operator may have put into it.
     pub(super) name: String,
     pub(super) may_be_private: bool,
-    /// The owners whose lists are fetched here.
-    listers: Owners,
-    /// The owners whose events are fetched here.
-    writers: Owners,
-    /// The owners whose mentions are fetched here.
-    pub(super) readers: Owners,
+    /// The owners whose lists, events and mentions are fetched here.
+    lists_of: Owners,
+    events_of: Owners,
+    pub(super) mentions_of: Owners,
 }
 
 impl Source {
@@ -54,17 +51,17 @@ impl Source {
             .into_iter()
             .chain([kind::DELETION, kind::VANISH]);
         Filter::default()
-            .authors(self.listers.iter().copied())
+            .authors(self.lists_of.iter().copied())
             .kinds(kinds)
     }
 
     pub(super) fn filters(&self) -> Vec<Filter> {
         let events =
-            (!self.writers.is_empty()).then(|| Filter::default().authors(self.writers.iter().copied()));
+            (!self.events_of.is_empty()).then(|| Filter::default().authors(self.events_of.iter().copied()));
         [self.lists()]
             .into_iter()
             .chain(events)
-            .chain(mentions(&self.readers))
+            .chain(mentions(&self.mentions_of))
             .collect()
     }
 }
@@ -110,7 +107,7 @@ impl Plan {
                 url: url.clone(),
                 name: redact::url(url),
                 may_be_private: true,
-                listers: owners.iter().copied().collect(),
+                lists_of: owners.iter().copied().collect(),
                 ..Source::default()
             };
             plan.sources.extend(
@@ -131,10 +128,10 @@ impl Plan {
         }
 
         for owner in owners {
-            let list = |number| {
+            let list = |wanted| {
                 lists
                     .iter()
-                    .find(|list| (list.pubkey(), list.kind()) == (owner, number))
+                    .find(|list| (list.pubkey(), list.kind()) == (owner, wanted))
             };
             plan.add_owner(settings, owner, list(kind::RELAY_LIST), list(MESSAGE_RELAYS));
         }
@@ -169,13 +166,13 @@ impl Plan {
                 may_be_private: personal.allow_private_addresses,
                 ..Source::default()
             });
-            source.listers.insert(owner);
+            source.lists_of.insert(owner);
             // An entry without a marker is for both (NIP-65).
             if marker != "read" && personal.fetch_history {
-                source.writers.insert(owner);
+                source.events_of.insert(owner);
             }
             if marker != "write" && personal.fetch_history {
-                source.readers.extend(takes_mentions.then_some(owner));
+                source.mentions_of.extend(takes_mentions.then_some(owner));
                 read_relays.push(url);
             }
         }
@@ -215,13 +212,13 @@ impl Plan {
         let mut entries: Vec<_> = tags
             .map(|tag| (tag.value().unwrap_or_default(), tag.get(2).unwrap_or_default()))
             .collect();
-        if let Some((first, _)) = entries.get(LIST_MAX) {
+        if let Some((first, _)) = entries.get(ENTRIES_PER_LIST) {
             let reason = format!(
                 "the list has {} entries, and is read only up to this one",
                 entries.len()
             );
             self.refuse(first, &reason);
-            entries.truncate(LIST_MAX);
+            entries.truncate(ENTRIES_PER_LIST);
         }
 
         let mut usable = Vec::new();
@@ -314,8 +311,9 @@ mod tests {
         .map(String::from);
 
         let found = plan(&entries, |_| {});
-        let roles =
-            |(url, source): (&String, &Source)| (url.clone(), source.writers.len(), source.readers.len());
+        let roles = |(url, source): (&String, &Source)| {
+            (url.clone(), source.events_of.len(), source.mentions_of.len())
+        };
         let expected = [
             ("wss://a.example".to_owned(), 1, 1),
             ("wss://b.example/inbox".to_owned(), 0, 1),
@@ -332,9 +330,9 @@ mod tests {
 
     #[test]
     fn relay_249_a_long_list_is_cut_and_that_is_reported() {
-        let entries: Vec<_> = (0..500).map(|number| format!("wss://{number}.example")).collect();
+        let entries: Vec<_> = (0..500).map(|wanted| format!("wss://{wanted}.example")).collect();
         let found = plan(&entries, |_| {});
-        assert_eq!(found.sources.len(), LIST_MAX);
+        assert_eq!(found.sources.len(), ENTRIES_PER_LIST);
         assert!(matches!(&*found.report.relays, [cut] if cut.detail.contains("500 entries")));
     }
 
@@ -346,7 +344,7 @@ mod tests {
             rules.lists.authors.allowed = authors.iter().map(Keys::public).collect();
         });
         let list = |author: &Keys| {
-            let urls = [1, 2, 3].map(|number| format!("wss://{number}.example/{}", author.public()));
+            let urls = [1, 2, 3].map(|wanted| format!("wss://{wanted}.example/{}", author.public()));
             author.sign(10_002, 0, &urls.each_ref().map(|url| vec!["r", url]), "")
         };
 

@@ -64,7 +64,7 @@ impl RelayReport {
         }
     }
 
-    /// Describes a synchronisation. `failure` is the error with which a single run has ended.
+    /// Describes a synchronisation. `failure` is the error with which a single pass has ended.
     pub(super) fn of(url: &str, status: &Status, failure: Option<&Error>) -> Self {
         let (state, detail) = match (failure, &status.phase) {
             (Some(Error::Unreachable { reason, .. }), _) | (None, Phase::Interrupted(reason)) => {

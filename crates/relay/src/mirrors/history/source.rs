@@ -24,8 +24,8 @@ use crate::{
     settings::RetentionDecision,
 };
 
-/// The most follow lists of one run, which bounds the memory for those that wait to be stored.
-const LISTS_PER_RUN: usize = 200;
+/// The most follow lists of one pass, which bounds the memory for those that wait to be stored.
+const LISTS_PER_PASS: usize = 200;
 
 const NO_FOLLOW_LIST: &str = "mentions wait for the owner's follow list, and for the lists of those follows";
 const EMPTY_FOLLOW_LIST: &str = "mentions are not fetched, because the owner's follow list is empty; \
@@ -54,7 +54,7 @@ impl SourceMirror {
         let settings = node.settings();
         let mut report = report.lacking(self.shortfall.lock().as_deref());
         for owner in source
-            .readers
+            .mentions_of
             .iter()
             .filter(|_| settings.rules.personal.trust_network)
         {
@@ -89,11 +89,11 @@ impl Fetcher {
 
         let shortfall = Arc::<Mutex<_>>::default();
         let shared = Arc::new((
-            Arc::clone(&task.screens.0),
+            Arc::clone(&task.download_screen),
             Arc::clone(&self.tasks.node),
             Arc::clone(&shortfall),
         ));
-        task.screens.0 = Arc::new(move |event: Arc<Event>| {
+        task.download_screen = Arc::new(move |event: Arc<Event>| {
             let shared = Arc::clone(&shared);
             Box::pin(async move {
                 let (screen, node, shortfall) = &*shared;
@@ -119,7 +119,7 @@ impl Fetcher {
     pub(super) async fn events(&self, source: &Source, filters: Vec<Filter>) -> (SourceMirror, RelayReport) {
         let mirror = self.mirror(source, filters);
         let (sync, filters) = mirror.task.synchronisation(&self.tasks.node, None);
-        let report = run(source, sync.resumable(), filters).await;
+        let report = sync_once(source, sync.resumable(), filters).await;
         (mirror, report)
     }
 
@@ -129,7 +129,7 @@ impl Fetcher {
         let node = &self.tasks.node;
         let mirror = self.mirror(source, mentions(&node.settings().owners()));
         let (sync, filters) = mirror.task.synchronisation(node, None);
-        run(source, sync.only_withdrawals(), filters)
+        sync_once(source, sync.only_withdrawals(), filters)
             .await
             .problem("deletion requests")
     }
@@ -142,17 +142,17 @@ impl Fetcher {
         since: Option<i64>,
     ) -> Result<Option<String>, String> {
         let mut gap = None;
-        for authors in Vec::from_iter(authors.iter().copied()).chunks(LISTS_PER_RUN) {
+        for authors in Vec::from_iter(authors.iter().copied()).chunks(LISTS_PER_PASS) {
             let filter = Filter::default()
                 .authors(authors.iter().copied())
                 .kinds([kind::CONTACTS]);
             let filter = Filter { since, ..filter };
             let mut task = self.mirror(source, vec![filter.clone()]).task;
             task.mirror.keeps_withdrawn = true;
-            task.screens.0 = self.list_saver(filter);
+            task.download_screen = self.list_saver(filter);
 
             let (sync, filters) = task.synchronisation(&self.tasks.node, None);
-            let report = run(source, sync, filters).await;
+            let report = sync_once(source, sync, filters).await;
             match report.problem("follow lists") {
                 Some(problem) if report.state != RelayState::Partial => return Err(problem),
                 problem => gap = gap.or(problem),
@@ -188,7 +188,7 @@ impl Fetcher {
     }
 }
 
-fn run<'s>(
+fn sync_once<'s>(
     source: &'s Source,
     mut sync: Synchronisation<'static>,
     filters: Vec<Filter>,
@@ -198,7 +198,7 @@ fn run<'s>(
         let stored = sync.finish().await;
         let report = RelayReport::of(&source.name, sync.status(), done.and(stored).err().as_ref());
         match report.state {
-            // A single run that has not caught up has given up.
+            // A single pass that has not caught up has given up.
             RelayState::Fetching => {
                 RelayReport::new(report.url, RelayState::Partial, &sync.status().doubts.join("; "))
             }

@@ -1,8 +1,7 @@
 //! Server-sent events over HTTP: the changes of a store, for clients without a WebSocket.
 //!
-//! `CHANGES` is the relay's request for events in the order in which they were stored, after a given *offset* in the
-//! store's change log. This transport feeds one such request to an ordinary session (a connection's protocol state),
-//! under the subscription id `changes`. It turns the session's answers into the records of the event stream.
+//! This transport feeds one `CHANGES` request to an ordinary session, under the subscription id `changes`. It turns the
+//! session's answers into the records of the event stream.
 //!
 //! The session reads from a `StreamSource` and writes to a `StreamSink`, which passes chunks of records to the
 //! response's `StreamBody`.
@@ -39,7 +38,6 @@ const CHUNK_BYTES: usize = 32 << 10;
 
 /// The settings of a stream.
 pub(crate) struct EventStreamOptions {
-    /// The number that identifies the store's change log. An offset is valid only together with it.
     pub(crate) epoch: u64,
     /// Whether live events follow the stored ones.
     pub(crate) is_live: bool,
@@ -121,9 +119,7 @@ pub(crate) struct StreamSink {
     begun_sender: Option<oneshot::Sender<Result<(), PrefixedReason>>>,
     pings: Arc<Notify>,
     settings: EventStreamOptions,
-    /// Counts the chunks in flight against the connection's memory.
     memory: Charge,
-    /// Counts the bytes that are written, so that a long stream regularly yields to other tasks.
     budget: YieldBudget,
 }
 

@@ -1,8 +1,7 @@
 //! WebSocket over TCP: the I/O around the frame and message code.
 //!
-//! `split` turns an upgraded socket into a source of messages and a sink for frames. Each direction counts its buffers
-//! against the connection's memory (`Charge`). It also counts its work, in bytes, against a `YieldBudget`, and yields
-//! to other tasks whenever that budget is spent.
+//! [`split`] turns an upgraded socket into a source of messages and a sink for frames. Each direction charges its
+//! buffers to the connection's account. It also counts its work, in bytes, against a [`YieldBudget`].
 
 mod deflate;
 mod frame;
@@ -62,30 +61,30 @@ pub(crate) struct WebSocketOptions {
     /// Set if the client offered permessage-deflate.
     pub(crate) deflate: Option<Deflating>,
     /// The time in which a peer must read 32 KiB while data waits for it.
-    pub(crate) stall: Duration,
+    pub(crate) stall_timeout: Duration,
     /// The time in which a peer must complete a message that it has begun.
-    pub(crate) message: Duration,
+    pub(crate) message_timeout: Duration,
     /// The account for the memory of both directions.
     pub(crate) account: Arc<Account>,
 }
 
-/// Splits an upgraded connection into its two directions. `already` was read with the upgrade request.
+/// Splits an upgraded connection into its two directions.
 pub(crate) fn split(
     stream: Socket,
-    already: Bytes,
-    settings: WebSocketOptions,
+    read_with_upgrade: Bytes,
+    options: WebSocketOptions,
 ) -> (WebSocketSource, WebSocketSink) {
     let (read, write) = socket::split(stream);
     let source = WebSocketSource {
         stream: read,
-        input: BytesMut::from(already),
+        input: BytesMut::from(read_with_upgrade),
         decoder: Decoder::new(
-            settings.message_max,
-            settings.deflate.as_ref().map(Deflating::pool).cloned(),
+            options.message_max,
+            options.deflate.as_ref().map(Deflating::pool).cloned(),
         ),
-        message_timeout: settings.message,
+        message_timeout: options.message_timeout,
         begun: None,
-        memory: Charge::new(&settings.account),
+        memory: Charge::new(&options.account),
         budget: YieldBudget::default(),
     };
 
@@ -93,9 +92,9 @@ pub(crate) fn split(
         stream: write,
         out: Vec::new(),
         sent: 0,
-        memory: Charge::new(&settings.account),
-        deflate: settings.deflate,
-        stall: settings.stall,
+        memory: Charge::new(&options.account),
+        deflate: options.deflate,
+        stall_timeout: options.stall_timeout,
         budget: YieldBudget::default(),
     };
     (source, sink)
@@ -107,7 +106,6 @@ pub(crate) struct WebSocketSource {
     /// The bytes that were read and not decoded yet.
     input: BytesMut,
     decoder: Decoder,
-    /// The time in which a message must be complete.
     message_timeout: Duration,
     /// The time at which the relay began to wait for the rest of a message.
     begun: Option<Instant>,
@@ -193,7 +191,7 @@ pub(crate) struct WebSocketSink {
     /// The memory of `out` while it waits for the socket.
     memory: Charge,
     deflate: Option<Deflating>,
-    stall: Duration,
+    stall_timeout: Duration,
     budget: YieldBudget,
 }
 
@@ -249,7 +247,6 @@ impl WebSocketSink {
             write_header(out, Opcode::Text, true, deflated.len());
             out.extend_from_slice(deflated);
         };
-        // `Sent::Nothing` means that the frame was not deflated, and is appended uncompressed below.
         let sent = self.deflate.as_mut().map_or(Sent::Nothing, |deflate| {
             deflate.deflate(frame, is_private, append)
         });
@@ -274,7 +271,7 @@ impl WebSocketSink {
     async fn flush(&mut self) -> io::Result<()> {
         self.budget.spend(STEP_WORK);
 
-        let mut timer = StallTimer::new(self.stall);
+        let mut timer = StallTimer::new(self.stall_timeout);
         while self.sent < self.out.len() {
             match self.stream.try_write(&self.out[self.sent..]) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),

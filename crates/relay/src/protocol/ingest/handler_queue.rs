@@ -2,10 +2,6 @@
 //!
 //! Events that wait for the same handler share a write turn. A connection's later events queue behind them
 //! even if no handler wants them, so that its events take effect in order.
-//!
-//! A *handler* is code that decides about events inside a *write turn*: a transaction in which it reads and writes
-//! while other writers wait. An `Accepted` event has passed the signature check and the policies, and its *publisher*
-//! is the connection that sent it. To *answer* an event is to send that connection its `OK` message.
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -16,7 +12,10 @@ use esker_events_api::Outcome;
 use esker_nostr::EventFields as _;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use super::{Accepted, answer_batch, count_outcome, insert};
+use super::{
+    Accepted, insert,
+    outcomes::{answer_batch, count_outcome},
+};
 use crate::{
     handlers::{Handled, HandlerError, Handlers, Incoming, blamed},
     node::Node,
@@ -43,7 +42,7 @@ impl HandlerQueue {
     /// Starts the task that works on the handler queue, until this is dropped.
     pub(super) fn start(handlers: Arc<Handlers>) -> Self {
         let (sender, receiver) = unbounded_channel();
-        tokio::spawn(run(Arc::clone(&handlers), receiver));
+        tokio::spawn(commit_queued(Arc::clone(&handlers), receiver));
         Self { handlers, sender }
     }
 
@@ -55,7 +54,7 @@ impl HandlerQueue {
 }
 
 /// Commits the queued events, one batch at a time. The oldest event determines each batch's handler.
-async fn run(handlers: Arc<Handlers>, mut receiver: UnboundedReceiver<QueuedEvent>) {
+async fn commit_queued(handlers: Arc<Handlers>, mut receiver: UnboundedReceiver<QueuedEvent>) {
     let mut waiting = VecDeque::new();
     loop {
         if waiting.is_empty() {
@@ -123,7 +122,6 @@ async fn handle(handlers: &Handlers, handler: usize, batch: Vec<Accepted>) {
 
         let results = match handlers.commit(handler, &events).await {
             Ok(results) => results,
-            // `blamed` finds the event that the store refused, if the error names one.
             Err(error) => match blamed(&error, part.len()) {
                 // The event's outcome may depend on those before it, which were rolled back too. So commit those first,
                 // and then try again from this event on.
@@ -157,7 +155,6 @@ fn fail(node: &Node, events: Vec<Accepted>, error: &HandlerError) {
     let outcome = Outcome::Failed(error);
     for Accepted { incoming, event } in events {
         count_outcome(node, &incoming, &event, &outcome);
-        // `false` tells the client that the event was not accepted.
         incoming.answer(event.id(), false, &reason);
     }
 }

@@ -1,7 +1,4 @@
 //! Tells the author of a held reply that nobody else can read it yet (RELAY-197).
-//!
-//! A reply is *held* if the event that it answers is missing and may belong to a private room (a NIP-29 group). The
-//! store keeps it, but shows it only to its author until that event arrives.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -18,20 +15,18 @@ pub(super) const MESSAGE: &str = "held: only you can read this reply until the r
 pub(super) async fn find(node: &Node, events: &[Arc<Event>]) -> HashSet<EventId> {
     let has_held_replies = node.extensions.visibility.has_held_replies();
 
-    // The candidates are the events that were marked for holding, and any reply that might answer a held one. Only
+    // The candidates are the events that were marked for holding, and any reply whose parent might be held. Only
     // reading them back tells which ones the store really holds.
     let ids: Vec<_> = events
         .iter()
         .filter(|event| held::is_held(event) || has_held_replies && audience::is_reply(event))
         .map(|event| event.id())
         .collect();
-    // `audiences` is the interface of a store that assigns events to rooms. No other store holds replies.
     let Some(store) = node.store.audiences().filter(|_| !ids.is_empty()) else {
         return HashSet::new();
     };
 
     // The events are stored either way, so a failed read only costs the explanation.
-    // `Reach::ALL` searches the public events and all rooms. The discarded value is the read's change log offset.
     let reach = Reach::ALL;
     let read = audience::read(store, vec![Filter::default().ids(ids)], &reach);
     let (stored, _) = Box::pin(read).await.unwrap_or_default();

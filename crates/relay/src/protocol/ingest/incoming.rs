@@ -1,13 +1,11 @@
 //! An incoming event, which gets exactly one answer even if the code that holds it fails.
 //!
-//! The *answer* is the `OK` message that the client gets. Each connection has a `Publisher`, which numbers its events
-//! so that they take effect and are answered in order. An `IncomingEvent` goes through these stages:
+//! Each connection has a [`Publisher`], which numbers its events so that they take effect and are answered in order. An
+//! [`IncomingEvent`] goes through these stages:
 //!
-//! 1. It waits in a queue for the threads that verify signatures and run the *policies*, the rules that accept or
-//!    refuse events.
-//! 2. It is *delayed* if it has to wait for a policy's asynchronous lookup, or behind an earlier event that does.
-//! 3. It is *submitted*: given to the store, or to the *handler queue* if a *handler* wants it. A handler is code that
-//!    decides about the event inside the transaction.
+//! 1. It waits for the verifying threads.
+//! 2. It is delayed if it has to wait for a policy's lookup, or behind an earlier event that does.
+//! 3. It is *submitted*: given to the store, or to the handler queue.
 //! 4. It is answered. A refusal can also come at any earlier stage.
 
 use std::sync::{
@@ -34,7 +32,6 @@ use crate::{
 /// The state that the events of one connection share. It lives until the last of them is answered.
 pub(crate) struct Publisher {
     client: Arc<Client>,
-    /// The connection's outgoing buffer.
     outbound: Arc<Outbound>,
     /// A permit for each event that may still wait for its OK.
     pending: Semaphore,
@@ -44,7 +41,6 @@ pub(crate) struct Publisher {
     queue_share: Share,
     /// The delayed events that have not been submitted yet.
     delayed: Order,
-    /// Keeps each answer back until all earlier events have theirs.
     answers: Answers,
     /// The number of unanswered events that went directly to the store. While there are any, a handler waits for the
     /// store before it takes a later event of this connection.
@@ -130,7 +126,7 @@ pub(crate) struct IncomingEvent {
     is_in_handler_queue: bool,
     /// Set when later events wait until this one is given to the store.
     is_delayed: bool,
-    /// The event's share of the *intake*, the limit on the bytes of all connections' unanswered events.
+    /// The event's share of the intake.
     pub(super) intake_permit: Option<OwnedSemaphorePermit>,
     /// The parsed event, if a policy's lookup has come before the signature check. The event then returns to the
     /// queue for verification, and is not parsed or shown to the same policies again.
@@ -208,7 +204,6 @@ impl IncomingEvent {
     /// Answers with `OK`.
     pub(super) fn answer(mut self, id: EventId, accepted: bool, reason: &PrefixedReason) {
         let Publisher { client, outbound, .. } = &*self.publisher;
-        // An `auth-required:` refusal is preceded by the challenge with which the client can authenticate (NIP-42).
         client.challenge_if_required(reason, outbound);
         self.send(&RelayMessage::Ok {
             id,

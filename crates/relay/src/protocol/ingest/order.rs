@@ -1,8 +1,7 @@
 //! Makes numbered items pass one point in order: all chunks, or the delayed events of one connection.
 //!
 //! An item *enters* with its number, waits in `reach` until no smaller number is left, does its work, and then
-//! *passes*. Numbers may have gaps. The relay uses this to give events to the store in order, although they are
-//! verified in parallel (in *chunks*) or wait for a policy (*delayed*).
+//! *passes*. Numbers may have gaps.
 
 use std::collections::BTreeMap;
 

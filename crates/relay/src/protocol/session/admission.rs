@@ -1,9 +1,5 @@
 //! The admission of filters, and the end of requests whose client has lost its right to read (RELAY-37).
 //!
-//! A `Session` is one client's connection. Its *keys* are the public keys that the client has authenticated with
-//! (NIP-42). A *read policy* is a pluggable check, such as a plugin program, that accepts, narrows or refuses a
-//! request.
-//!
 //! To *admit* a request is to check it against the limits, the settings and the read policies, and to narrow its
 //! filters to what the client may read. The settings can change at any time. If the client loses its right to read, or
 //! one of its keys is banned, `review` ends the open requests and counts a *revocation*. A request that was still
@@ -96,8 +92,6 @@ impl Session {
 
         let settings = self.relay.node.snapshot();
         let is_for_signer = is_req && settings.is_signer_request(filters);
-        // `access` has the client's keys that are not banned. `may_read` returns the same, but fails without the right
-        // to read.
         let access = if is_for_signer {
             settings.access(&self.client.keys())
         } else {
@@ -149,8 +143,7 @@ impl Session {
             access.restrict(filter);
         }
 
-        // Refuse a request that can find nothing, so that the client learns that it needs another key. `needs_key` is
-        // true for a filter that asks only for private events, while the client has no key.
+        // Refuse a request that can find nothing, so that the client learns that it needs another key.
         let whom = if !filters.is_empty() && filters.iter().all(Filter::needs_key) {
             "their author and recipients"
         } else if self.is_shut_out(filters).await? {
@@ -162,10 +155,9 @@ impl Session {
         Err(PrefixedReason::unauthorized(&self.client.keys(), detail))
     }
 
-    /// True if the filters ask for nothing but rooms (NIP-29 groups) that this client may not read (RELAY-58).
+    /// True if the filters ask for nothing but rooms that this client may not read (RELAY-58).
     async fn is_shut_out(&self, filters: &[Filter]) -> Result<bool, PrefixedReason> {
         let node = &self.relay.node;
-        // `guards_events` is false if the store has no events that are hidden from anybody.
         if filters.is_empty() || !node.guards_events() {
             return Ok(false);
         }
@@ -207,7 +199,6 @@ impl Session {
             take(&mut state.readers);
         }
 
-        // Remove the subscriptions with their pending queries, and the reconciliations (NIP-77), under the lock.
         let open: Vec<_> = state
             .open
             .extract_if(|_, open| !(spares_signers && open.is_for_signer))
@@ -218,9 +209,8 @@ impl Session {
         }
         drop(state);
 
-        // Cancel each, and tell the client why. `is_to_changes` marks a `CHANGES` subscription, as opposed to a `REQ`.
         for (id, open) in open {
-            self.ended(&open);
+            self.cancel_removed(&open);
             if open.is_to_changes {
                 self.refuse_changes(&id, &reason);
             } else {

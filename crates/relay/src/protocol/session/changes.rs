@@ -1,13 +1,7 @@
 //! CHANGES: a client reads events in their order of arrival, starting after an offset that it has saved (RELAY-15).
 //!
-//! The *change log* lists the store's events in commit order, and an *offset* is a position in it. The *epoch*
-//! identifies the log: a restored store has a new one, so that old offsets are refused. A request reads the log page by
-//! page, and may then go on with *live* events as they are stored. The client saves the offsets that it gets, so a live
-//! event is held back until it is flushed to disk.
-//!
-//! A `Session` is one client's connection. `changes` opens the subscription, and queues a `ChangesRead` among the
-//! session's pending reads. The session calls `read_changes` for it, which reads one page and queues the rest again, so
-//! that the client's other requests get their turns.
+//! A request reads the change log page by page, and may then go on with live events. The client saves the offsets that
+//! it gets, so a live event is held back until it is flushed to disk. An offset from another epoch is refused.
 
 use std::sync::{Arc, Weak};
 
@@ -44,7 +38,6 @@ pub(super) struct ChangesRead {
     /// Set if the subscription replaces another with the same id. It resolves when the new one begins to get live
     /// events, and the first page waits for that.
     ready: Option<oneshot::Receiver<()>>,
-    /// Tests events against the request's filter.
     matcher: Matcher,
     start: StartPosition,
     /// The reader of the change log. It has no position before the first page.
@@ -87,7 +80,6 @@ impl Session {
     async fn open_changes(&self, id: &str, query: &[u8]) -> Result<(), PrefixedReason> {
         let (filter, start) = parse(query)?;
         let mut filters = vec![filter];
-        // This applies the read rules, and narrows the filter to what the client may read.
         let admitted = self.admit(&mut filters).await?;
 
         let filters: Filters = filters.into();
@@ -98,13 +90,11 @@ impl Session {
         let subscription =
             Subscription::to_changes(id, Arc::clone(&self.outbound)).after_flushes(unflushed_sender);
 
-        // The tail has no position (`None`) and uses no memory until `next_page` starts it. `only` lets it skip events
-        // that cannot match.
+        // The tail has no position and uses no memory until `next_page` starts it.
         let tail = LogTail::new(Arc::clone(&self.relay.node.store), None).with_limits(self.page_limits());
         let tail = tail.only(&filters);
         let memory = self.charge(0);
 
-        // `subscribe` calls this closure to build the pending read, once it has accepted the subscription.
         let read = |subscription, ready| {
             let store = Arc::clone(&self.relay.node.store);
             tokio::spawn(release_flushed(store, Arc::downgrade(&subscription), unflushed));
@@ -120,7 +110,6 @@ impl Session {
 
         let filter_bytes = filters::bytes(&filters);
         let settings = self.relay.node.snapshot();
-        // The client's group in the configuration, if it has one, may have its own limit on subscriptions.
         let group = self.group(&settings);
         self.subscribe(subscription, admitted, group, &filters, filter_bytes, read)
             .await
@@ -129,7 +118,6 @@ impl Session {
     /// Reads one page of the log, and sends the events that match.
     pub(super) async fn read_changes(&self, mut reading: Box<ChangesRead>) {
         let subscription = Arc::clone(&reading.subscription);
-        // Wait for space in the connection's outgoing buffer, and for a permit to query the store.
         let Some((_capacity, permit)) = self.begin_page(&subscription, reading.ready.take()).await else {
             return;
         };
@@ -140,13 +128,11 @@ impl Session {
 
         match page {
             Ok(page) => {
-                // `stored` sends the events, and returns `false` if the subscription has ended.
                 if !subscription.stored(page.events) {
                     return;
                 }
                 match page.end {
                     None => self.lock().reads.push_back(PendingRead::Changes(reading)),
-                    // Both arms tell the client that the stored events have ended. Only a live request stays open.
                     Some(end) if reading.start.is_live => {
                         subscription.changes_done(end);
                     }
@@ -174,7 +160,6 @@ impl Session {
         }
     }
 
-    /// Counts a refusal, and sends it to the client.
     pub(super) fn refuse_changes(&self, id: &str, reason: &PrefixedReason) {
         self.note_refusal(reason);
         self.send_changes_error(id, reason);
@@ -219,9 +204,8 @@ impl ChangesRead {
             if since > end.offset() || epoch.is_some_and(|epoch| epoch != end.epoch()) {
                 return Err(ChangesError::OtherEpoch);
             }
-            // `since` is safe even if a fail-over of the database has lost that offset, because all events stored
-            // afterwards have greater offsets (STORE-L05). Clients get no removals, so `without_removals` says that the
-            // log need not have kept the earlier ones.
+            // `since` is safe even if a fail-over has lost that offset, because all events stored afterwards have
+            // greater offsets (STORE-L05). Clients get no removals, so the log need not have kept the earlier ones.
             self.tail
                 .seek(Some(LogPosition::new(end.epoch(), since).without_removals(end)));
         }
@@ -231,13 +215,11 @@ impl ChangesRead {
             // A fail-over or a restore has lost changes that were already read. The next read continues with those
             // stored since.
             Tailed::WentBack => Vec::new(),
-            // The log cannot continue from this position.
             _ => return Err(ChangesError::OtherEpoch),
         };
         self.memory.set(self.tail.memory());
 
-        // `visibility` decides which events this client may see. It must know of every commit in this page before it
-        // judges the page's events.
+        // The guard must know of every commit in this page before it judges the page's events.
         if let Some(offset) = changes.last().and_then(Change::offset) {
             visibility.catch_up(offset).await?;
         }

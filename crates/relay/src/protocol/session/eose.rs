@@ -6,14 +6,12 @@
 //!
 //! 1. The public events come first. The challenge follows them, because nostr-sdk without a signer stops reading at a
 //!    challenge. The `EOSE` is withheld for a while, because most libraries close a query when it arrives.
-//! 2. After an `AUTH`, the filters are *admitted* again: the read policies check them, and narrow them to what the
-//!    client's key may read. A *successor*, which is a new subscription with the same id, then replaces the first. It
-//!    reads only the stored events of private kinds, so that no event arrives twice.
+//! 2. After an `AUTH`, the filters are admitted again, with the client's key. A *successor*, which is a new
+//!    subscription with the same id, then replaces the first. It reads only the stored events of private kinds, so that
+//!    no event arrives twice.
 //!
-//! `EOSE` is the message that ends the stored events. Its *hint* tells whether they are complete (`Completeness`,
-//! NIP-67), and whether authenticating would reveal more. *Private* events are those of kinds that only their author
-//! and recipients may read. The *challenge* is the relay's invitation to send an `AUTH` (NIP-42). nostr-sdk and NDK are
-//! client libraries. A client *has a key* once it has authenticated, and it may authenticate with several keys.
+//! The hint of an `EOSE` tells whether the stored events are complete (NIP-67), and whether authenticating would reveal
+//! more.
 
 use std::{sync::Arc, time::Duration};
 
@@ -65,11 +63,16 @@ pub(super) enum AuthWait {
     Over,
 }
 
+/// What an `EOSE` tells the client.
+#[derive(Clone, Copy)]
+struct Hint {
+    needs_key: bool,
+    completeness: Option<Completeness>,
+}
+
 impl Session {
     /// Returns the private part of a new request, if an `AUTH` would add one.
     pub(super) fn private_part(&self, admitted: Admitted, filters: &Filters) -> Option<PrivatePart> {
-        // `is_for_signer` marks a request that waits for the messages of a remote signer or a wallet (RELAY-175). An
-        // `auth_wait_ms` of 0 turns the answer in two parts off.
         let may_gain = filters.iter().any(may_gain_by_auth)
             && !admitted.is_for_signer
             && !self.client.has_key()
@@ -92,18 +95,31 @@ impl Session {
             .and_then(|open| open.private_part.as_mut());
         let Some(part) = part else {
             drop(state);
-            return self.answer_with_eose(subscription, self.needs_key(query.filters()), completeness);
+            let needs_key = self.needs_key(query.filters());
+            return self.answer_with_eose(
+                subscription,
+                Hint {
+                    needs_key,
+                    completeness,
+                },
+            );
         };
 
         match (&part.stage, part.public) {
-            // The public events have ended, and the client has no key yet. The `true` below is `needs_key`.
+            // The public events have ended, and the client has no key yet.
             (PrivateStage::Anonymous(_), _) => {
                 self.client.send_challenge(&self.outbound);
                 if self.waits_for_auth(auth_wait) {
                     part.public = PublicPart::EoseWithheld(completeness);
                 } else {
                     part.public = PublicPart::EoseSent;
-                    self.send_eose(subscription, true, completeness);
+                    self.send_eose(
+                        subscription,
+                        Hint {
+                            needs_key: true,
+                            completeness,
+                        },
+                    );
                 }
             }
 
@@ -118,7 +134,13 @@ impl Session {
                 // The two parts stop at different times, so no single `until` continues both.
                 let is_finished = [public, completeness] == [Some(Completeness::Finish); 2];
                 let completeness = is_finished.then_some(Completeness::Finish);
-                self.answer_with_eose(subscription, needs_key, completeness);
+                self.answer_with_eose(
+                    subscription,
+                    Hint {
+                        needs_key,
+                        completeness,
+                    },
+                );
             }
             // The private events have ended, but the `EOSE` went out before the client authenticated.
             (PrivateStage::Reading { .. }, _) => subscription.stored_done_without_eose(),
@@ -127,7 +149,6 @@ impl Session {
 
     /// Returns `true` if the filters ask for events that another key would reveal.
     fn needs_key(&self, filters: &[Filter]) -> bool {
-        // Another key may reveal the events of private kinds, or those of private rooms (NIP-29 groups).
         let of_rooms = |filter| self.relay.node.guards_events() && self.visibility().may_gain_by_auth(filter);
         filters
             .iter()
@@ -135,22 +156,24 @@ impl Session {
     }
 
     /// Sends `EOSE`. If the request needs a key, the challenge comes first (RELAY-207, 215).
-    fn answer_with_eose(
-        &self,
-        subscription: &Subscription,
-        needs_key: bool,
-        completeness: Option<Completeness>,
-    ) {
+    fn answer_with_eose(&self, subscription: &Subscription, hint: Hint) {
         // Without `eose_hints`, a client that has a key is not challenged again. NDK answers each challenge by
         // repeating its requests, which never ends if one of them asks for other people's private events.
-        if needs_key && (self.relay.node.settings().rules.eose_hints || !self.client.has_key()) {
+        if hint.needs_key && (self.relay.node.settings().rules.eose_hints || !self.client.has_key()) {
             self.client.send_challenge(&self.outbound);
         }
-        self.send_eose(subscription, needs_key, completeness);
+        self.send_eose(subscription, hint);
     }
 
     /// Sends `EOSE`, with its hint if the settings enable hints. Live events follow it.
-    fn send_eose(&self, subscription: &Subscription, needs_key: bool, completeness: Option<Completeness>) {
+    fn send_eose(
+        &self,
+        subscription: &Subscription,
+        Hint {
+            needs_key,
+            completeness,
+        }: Hint,
+    ) {
         if !self.relay.node.settings().rules.eose_hints {
             subscription.stored_done(None);
         } else if needs_key {
@@ -186,8 +209,13 @@ impl Session {
                     (&part.stage, part.public)
             {
                 part.public = PublicPart::EoseSent;
-                // `true` is `needs_key`.
-                self.send_eose(&open.subscription, true, completeness);
+                self.send_eose(
+                    &open.subscription,
+                    Hint {
+                        needs_key: true,
+                        completeness,
+                    },
+                );
             }
         }
         None
@@ -251,9 +279,7 @@ impl Session {
             public: part.public,
         };
 
-        // Register the successor for live events in place of `first`. `ready` holds its query back until `first` has
-        // ended. `None` omits the permit that limits pending registrations, because a subscription gets at most one
-        // successor in this way.
+        // No permit limits this registration, because a subscription gets at most one successor in this way.
         let successor = Subscription::new(id, Arc::clone(&self.outbound));
         let first = state.open.remove(id);
         let (mut open, ready) = self.register(successor, &filters, filters::bytes(&filters), first, None);
@@ -269,8 +295,7 @@ impl Session {
         });
         state.open.insert(id.into(), open);
 
-        // Wake the task that runs `state.reads`.
-        self.work.notify_one();
+        self.read_queued.notify_one();
     }
 }
 

@@ -42,8 +42,6 @@ pub(super) fn clamp(filters: &mut [Filter], default: u64, max: u64) {
 
 /// Gives the greatest limit to filters that ask for the state of rooms without one, because the client
 /// Flotilla asks in this way for all rooms at once.
-///
-/// A room is a NIP-29 group, and its state is the events that moderate or describe it.
 pub(super) fn widen_for_rooms(filters: &mut [Filter], max: u64) {
     let is_state = |kind: &u16| ROOM_CONTROL.contains(kind) || ROOM_LISTS.contains(kind);
     for filter in filters {

@@ -1,13 +1,7 @@
 //! Reads the store for queries, counts and reconciliations, a page at a time so that connections share it fairly.
 //!
-//! A `Session` serves one client's connection. It has a queue of `PendingRead`s, which `answer_queries` works through,
-//! and `self.work` is notified when a read is queued. A page needs two permits: a `Room`, which says that the
-//! connection's outgoing buffer has free space, and a *query permit*, which shares the store's readers among all
-//! connections. `QueryPermit::complete` releases that permit once the store has answered.
-//!
-//! A `REQ` gets its stored events, then `EOSE`, and then *live* events, which the *dispatcher* sends as they arrive.
-//! `CHANGES` reads events in the order in which they were stored, and a *reconciliation* (NIP-77) finds the events that
-//! only one side has.
+//! [`Session::answer_queries`] works through the connection's [`PendingRead`]s. A page needs two permits: a [`Room`] in
+//! the connection's outgoing buffer, and a [`QueryPermit`] for the store's readers.
 
 use std::{
     convert::Infallible,
@@ -34,9 +28,7 @@ const PAGE_WORK: usize = YIELD_AFTER / 4;
 pub(super) enum PendingRead {
     /// A REQ, from its next page on.
     Query {
-        /// The subscription that gets the events.
         subscription: Arc<Subscription>,
-        /// The rest of the query.
         query: Selection,
         /// Resolves when the subscription begins to get live events. It is set if the query has to wait for that,
         /// because it replaces another subscription.
@@ -46,7 +38,6 @@ pub(super) enum PendingRead {
     },
     /// A CHANGES, from its next page on.
     Changes(Box<ChangesRead>),
-    /// A COUNT.
     Count(Count),
     /// A message of a reconciliation.
     Reconciliation(Box<Reconciliation>),
@@ -54,7 +45,6 @@ pub(super) enum PendingRead {
 
 /// A COUNT, from its next part on.
 pub(super) struct Count {
-    /// The id that the client chose.
     pub(super) id: Box<str>,
     /// The parts that are not counted yet.
     pub(super) parts: Vec<CountPart>,
@@ -78,19 +68,19 @@ pub(super) struct CountPart {
 impl CountPart {
     /// The parts that together count what the filters find.
     ///
-    /// A filter's `reader` names the private kinds, and the keys that the client has authenticated. The client sees a
-    /// private event only if one of those keys has sent or received it.
-    ///
     /// An index can count kinds and times, but does not know who may see a private event. So the total is computed as
     /// all events, minus all private events, plus the private events that the client sees.
     pub(super) fn of(filters: Vec<Filter>, limits: PageLimits) -> Vec<Self> {
-        let part = |is_subtracted, filters: Vec<Filter>| Self {
+        let added = |filters: Vec<Filter>| Self {
             query: Query::new(filters).with_limits(limits),
-            is_subtracted,
+            is_subtracted: false,
+        };
+        let subtracted = |filters| Self {
+            is_subtracted: true,
+            ..added(filters)
         };
 
-        // Splitting helps only for a single filter that has a reader and no limit, and that names only kinds and times
-        // (`Progress::plain`). Any other request is one part. `all` is the filter without its reader.
+        // Splitting helps only for a single filter that has a reader and no limit, and that names only kinds and times.
         let (all, reader) = match &filters[..] {
             [
                 filter @ Filter {
@@ -105,20 +95,19 @@ impl CountPart {
                 };
                 (all, reader.clone())
             }
-            _ => return vec![part(false, filters)],
+            _ => return vec![added(filters)],
         };
         if Progress::plain(&[all.clone()].into()).is_none() {
-            return vec![part(false, filters)];
+            return vec![added(filters)];
         }
 
         // Add all events, and subtract those of the private kinds that the filter asks for.
         let Reader { private_kinds, keys } = &reader;
         let is_asked = |kind: &u16| all.kinds.as_ref().is_none_or(|kinds| kinds.contains(kind));
         let private = all.clone().kinds(private_kinds.iter().copied().filter(is_asked));
-        let mut parts = vec![part(false, vec![all.clone()]), part(true, vec![private.clone()])];
+        let mut parts = vec![added(vec![all.clone()]), subtracted(vec![private.clone()])];
 
-        // Add the private events that the client has sent, or has received by a `p` tag. `has_recipients` is false
-        // for the kinds that only their author may see.
+        // Add the private events that the client has sent or received.
         if !keys.is_empty() {
             let sent = private.clone().authors(keys.iter().copied());
             let addressed = private_kinds
@@ -129,7 +118,7 @@ impl CountPart {
             let received = private
                 .kinds(addressed)
                 .tag('p', keys.iter().map(ToString::to_string));
-            parts.push(part(false, vec![sent, received]));
+            parts.push(added(vec![sent, received]));
         }
         parts
     }
@@ -145,8 +134,7 @@ impl Session {
         loop {
             budget.yield_if_spent().await;
 
-            // An `EOSE` may be withheld while the client has time to authenticate. `check_auth_wait` sends it once that
-            // time is up. Until then it returns the deadline, so that this loop wakes up in time.
+            // The loop must wake up in time to send the `EOSE`s that wait for an `AUTH`.
             let (auth_wait_end, read) = {
                 let mut state = self.lock();
                 (self.check_auth_wait(&mut state), state.reads.pop_front())
@@ -155,8 +143,8 @@ impl Session {
                 // Waiting lets other tasks run. A yield on top of it would needlessly wake another thread.
                 budget = YieldBudget::default();
                 match auth_wait_end {
-                    Some(end) => _ = timeout_at(end, self.work.notified()).await,
-                    None => self.work.notified().await,
+                    Some(end) => _ = timeout_at(end, self.read_queued.notified()).await,
+                    None => self.read_queued.notified().await,
                 }
                 continue;
             };
@@ -247,7 +235,6 @@ impl Session {
 
         match page {
             Ok(events) => {
-                // `stored` sends the events, and returns `false` if the subscription has ended.
                 if !subscription.stored(events) {
                     return;
                 }
@@ -268,7 +255,7 @@ impl Session {
     /// Ends a subscription with CLOSED, unless the client has closed or replaced it meanwhile.
     fn query_failed(&self, subscription: &Arc<Subscription>, error: &Error) {
         if self.end_subscription(subscription) {
-            self.failed(subscription.id(), error);
+            self.send_failure(subscription.id(), error);
         }
     }
 
@@ -287,7 +274,7 @@ impl Session {
             }
         };
         if let Some(closed) = &closed {
-            self.ended(closed);
+            self.cancel_removed(closed);
         }
         closed.is_some()
     }
@@ -299,8 +286,7 @@ impl Session {
         let permit = self.relay.query_permits.acquire(&self.query_share).await;
 
         let store = self.store();
-        // Both arms return the number of events in this page, and the query for the rest. A sketch needs the authors,
-        // so it reads an outline, which describes the events without their JSON.
+        // A sketch needs the authors, so it reads an outline.
         let counted = match &mut count.authors {
             None => store.count_page(part.query).await,
             Some(authors) => store.outline(part.query, Detail::Authors).await.map(|outline| {
@@ -312,7 +298,7 @@ impl Session {
 
         let (events, next) = match counted {
             Ok(counted) => counted,
-            Err(error) => return self.failed(&count.id, &error),
+            Err(error) => return self.send_failure(&count.id, &error),
         };
         if let Err(reason) = self.confirm(count.admitted) {
             return self.refuse(&count.id, &reason);
@@ -330,8 +316,7 @@ impl Session {
         }
     }
 
-    /// Answers a `REQ` or `COUNT` with `CLOSED` after an error of the store.
-    fn failed(&self, id: &str, error: &Error) {
+    fn send_failure(&self, id: &str, error: &Error) {
         self.note_failure(error);
         self.send(&RelayMessage::Closed(
             id,
@@ -339,7 +324,6 @@ impl Session {
         ));
     }
 
-    /// Counts and logs a query that failed.
     pub(super) fn note_failure(&self, error: &Error) {
         let counters = &self.relay.node.counters;
         counters.queries_failed.increment();

@@ -1,15 +1,14 @@
 //! Reconciliations (NIP-77): a client finds out which events only one side has.
 //!
 //! The client sends `NEG-OPEN` and then `NEG-MSG`s, and the relay answers each. The two sides compare ranges of events
-//! by their *sums*: the number of events together with the sum of their ids. There are two ways to get them (`Events`):
+//! by their sums. There are two ways to get them ([`CoveredEvents`]):
 //!
-//! - For a filter that only limits the time, the store has precomputed sums. They omit private events, such as direct
-//!   messages, and the events of *rooms* (NIP-29 groups).
+//! - For a filter that only limits the time, the store has precomputed sums. They omit private events and the events of
+//!   rooms.
 //! - For any other filter, the relay reads the matching events, and keeps what it needs of them in memory.
 //!
-//! A `Session` is one client's connection. A `Reconciliation` moves between two places in it. While a message awaits
-//! its answer, it is in the queue `state.reads`, and `self.work` wakes the task that serves that queue by calling
-//! `reconcile`. Between messages, it is *parked* in its `OpenReconciliation`.
+//! A [`Reconciliation`] moves between two places in its session. While a message awaits its answer, it is among the
+//! pending reads. Between messages, it is parked in its [`OpenReconciliation`].
 
 mod matches;
 
@@ -37,19 +36,17 @@ pub(super) struct OpenReconciliation {
     /// The number of events that the reconciliation has found so far.
     events: usize,
     /// The reconciliation, while it waits for the client's next message.
-    waiting: Option<Box<Reconciliation>>,
+    parked: Option<Box<Reconciliation>>,
 }
 
 /// A reconciliation, and the message that is to be answered.
 pub(super) struct Reconciliation {
-    /// The subscription id that the client has chosen.
     id: Box<str>,
     /// The `number` of its `OpenReconciliation`. If the two differ, the client has replaced this reconciliation.
     number: u64,
-    events: Events,
+    events: CoveredEvents,
     /// The client's message, decoded from hexadecimal. Empty once it is answered.
     message: Vec<u8>,
-    /// The memory that the filters take.
     filter_bytes: usize,
     /// The bytes of the filters, the events and the message, as counted against the connection's memory.
     memory: Charge,
@@ -59,16 +56,15 @@ impl Reconciliation {
     /// Charges the connection for everything that the reconciliation holds now (RELAY-18).
     fn update_charge(&mut self) {
         let event_bytes = match &self.events {
-            Events::TimeRange { .. } => 0,
-            Events::Matches(matches) => matches.memory(),
+            CoveredEvents::TimeRange { .. } => 0,
+            CoveredEvents::Matches(matches) => matches.memory(),
         };
         self.memory
             .set(self.filter_bytes + event_bytes + self.message.len());
     }
 }
 
-/// The events that a reconciliation covers.
-enum Events {
+enum CoveredEvents {
     /// All events of a range of time. The store has their sums, and nothing is kept between two messages.
     TimeRange {
         since: Option<i64>,
@@ -100,15 +96,13 @@ impl Session {
     pub(super) async fn neg_open(&self, id: &str, filter: Filter, message: &str) {
         self.neg_close(id);
         let mut filters = vec![filter];
-        // `admit` applies the relay's read policy, and narrows the filters to what this client may read. `confirm`
-        // checks that no permission was revoked meanwhile.
         let admitted = self.admit(&mut filters).await;
         if let Err(reason) = admitted.and_then(|admitted| self.confirm(admitted)) {
             return self.refuse_reconciliation(id, &reason);
         }
 
-        // `admit` sets `reader` on a filter that can match private events, which restricts those to the client's own. A
-        // syncing client authenticates (NIP-42) only when it is challenged, and would otherwise miss them (RELAY-207).
+        // A syncing client authenticates only when it is challenged, and would otherwise miss its private events
+        // (RELAY-207).
         let covers_private_kinds = filters.iter().any(|filter| filter.reader.is_some());
         if covers_private_kinds {
             self.client.ensure_challenged(&self.outbound);
@@ -127,8 +121,8 @@ impl Session {
         let filter_bytes = filters::bytes(&filters);
         let query = Box::new(Query::new(filters).with_limits(self.page_limits()));
         let events = match time_range {
-            Some((since, until)) => Events::TimeRange { since, until, query },
-            None => Events::Matches(Box::new(Matches::new(*query))),
+            Some((since, until)) => CoveredEvents::TimeRange { since, until, query },
+            None => CoveredEvents::Matches(Box::new(Matches::new(*query))),
         };
 
         let mut reconciliation = Box::new(Reconciliation {
@@ -144,7 +138,7 @@ impl Session {
         {
             let mut state = self.lock();
             let max = self.relay.limits.reconciliations;
-            if state.ended {
+            if state.has_ended {
                 return;
             }
             if state.reconciliations.len() >= max {
@@ -163,14 +157,14 @@ impl Session {
             let open = OpenReconciliation {
                 number: reconciliation.number,
                 events: 0,
-                waiting: None,
+                parked: None,
             };
             state.reconciliations.insert(id.into(), open);
             state.reads.push_back(PendingRead::Reconciliation(reconciliation));
         }
 
         self.relay.node.counters.reconciliations.increment();
-        self.work.notify_one();
+        self.read_queued.notify_one();
     }
 
     /// Queues the client's next message. If the reconciliation is not waiting for one, it ends with an error.
@@ -178,8 +172,7 @@ impl Session {
         let reason = {
             let mut state = self.lock();
 
-            // The outer `Option` tells whether the id is open, and the inner one whether it is parked.
-            match state.reconciliations.get_mut(id).map(|open| open.waiting.take()) {
+            match state.reconciliations.get_mut(id).map(|open| open.parked.take()) {
                 None => PrefixedReason::parse("closed: there is no such reconciliation"),
                 Some(None) => PrefixedReason::invalid("wait for the relay to answer the previous message"),
                 Some(Some(mut reconciliation)) => {
@@ -187,7 +180,7 @@ impl Session {
                     reconciliation.update_charge();
                     state.reads.push_back(PendingRead::Reconciliation(reconciliation));
                     drop(state);
-                    return self.work.notify_one();
+                    return self.read_queued.notify_one();
                 }
             }
         };
@@ -208,7 +201,6 @@ impl Session {
 
     /// Answers the client's message. If the answer needs more events, reads a page and queues the reconciliation again.
     pub(super) async fn reconcile(&self, mut reconciliation: Box<Reconciliation>) {
-        // Backpressure: wait until the client has read most of its earlier answers.
         self.wait_for_capacity().await;
         match self.next_answer(&mut reconciliation).await {
             Ok(None) => self
@@ -224,12 +216,11 @@ impl Session {
                 }
             }
             Err(ReconciliationError::Closed) => {}
-            Err(refusal) => self.end_reconciliation(&reconciliation, &refusal),
+            Err(error) => self.end_reconciliation(&reconciliation, &error),
         }
     }
 
-    /// Does one step of work, and returns the answer, or `None` if that needs further steps. The step holds a *query
-    /// permit*, which shares the store's readers fairly among the connections.
+    /// Does one step of work, and returns the answer, or `None` if that needs further steps.
     async fn next_answer(
         &self,
         reconciliation: &mut Reconciliation,
@@ -241,7 +232,7 @@ impl Session {
 
         let message = &reconciliation.message;
         let answer = match &mut reconciliation.events {
-            Events::TimeRange { since, until, query } => {
+            CoveredEvents::TimeRange { since, until, query } => {
                 let step = Reconcile {
                     since: *since,
                     until: *until,
@@ -262,11 +253,12 @@ impl Session {
                     Some(self.store().reconcile(step).await?)
                 };
                 if answer.is_none() {
-                    reconciliation.events = Events::Matches(Box::new(Matches::new(Query::clone(query))));
+                    reconciliation.events =
+                        CoveredEvents::Matches(Box::new(Matches::new(Query::clone(query))));
                 }
                 answer
             }
-            Events::Matches(matches) => {
+            CoveredEvents::Matches(matches) => {
                 let answer = matches.answer(&*self.store(), message, max).await?;
                 let count = matches.count();
                 self.update_event_count(reconciliation, count)?;
@@ -309,7 +301,7 @@ impl Session {
         let mut state = self.lock();
         match state.reconciliations.get_mut(&reconciliation.id) {
             Some(open) if open.number == reconciliation.number => {
-                open.waiting = Some(reconciliation);
+                open.parked = Some(reconciliation);
                 true
             }
             _ => false,

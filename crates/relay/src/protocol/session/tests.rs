@@ -21,7 +21,7 @@ use crate::{
     node::Node,
     policy::{Policies, ReadPolicy},
     protocol::Relay,
-    settings::{Fixed, Rules, Settings},
+    settings::{FixedSettings, Rules, Settings},
 };
 
 /// A sink that blocks the dispatcher until the test drops its side.
@@ -40,7 +40,7 @@ fn session_on(store: &Arc<MemoryStore>) -> Session {
 fn session_with_read_policies(store: &Arc<MemoryStore>, read_policies: Vec<Arc<dyn ReadPolicy>>) -> Session {
     let node = Node::in_memory(
         Arc::clone(store) as _,
-        Settings::new(Fixed::default(), Rules::default()),
+        Settings::new(FixedSettings::default(), Rules::default()),
     );
     let policies = Arc::new(Policies::new(&node, Vec::new()));
     let relay = Relay::start(

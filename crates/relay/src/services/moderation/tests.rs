@@ -7,7 +7,7 @@ use esker_events_memory::MemoryStore;
 use esker_nostr::{Event, EventFields};
 use futures_util::FutureExt as _;
 
-use super::{Moderation, PAUSE, Timeline, cases, count, count_held, run};
+use super::{Moderation, REVIEW_INTERVAL_SECS, Timeline, cases, count, count_held, moderate};
 use crate::{
     node::Node,
     settings::{
@@ -60,7 +60,7 @@ async fn counts(node: &Node) -> (u64, Vec<u64>) {
 /// Makes a change and carries it out. Returns its number and the events that it has reached.
 async fn make(node: &Node, change: Change) -> (i64, Option<u64>) {
     let number = node.change(Operator::Local, change).await.unwrap();
-    Moderation(node).carry_out_pending().await.unwrap();
+    Moderation::new(node).carry_out_pending().await.unwrap();
     (number, node.settings().stored.history.get(number).unwrap().events)
 }
 
@@ -86,8 +86,8 @@ async fn relay_35_an_undo_brings_back_every_event_that_no_other_ban_hides() {
 
     let undone = node.undo(Operator::Local, &[case]).await.unwrap();
     // The regular look leaves the work to the change, which counts the events.
-    Moderation(&node).look_at_cases().await.unwrap();
-    Moderation(&node).carry_out_pending().await.unwrap();
+    Moderation::new(&node).review_cases().await.unwrap();
+    Moderation::new(&node).carry_out_pending().await.unwrap();
     assert_eq!(
         node.settings().stored.history.get(undone).unwrap().events,
         Some(299)
@@ -108,7 +108,7 @@ async fn relay_35_hidden_events_are_deleted_by_a_purge_or_when_their_time_is_ove
     assert_eq!(make(&node, ban(Subject::Quarantine, &case)).await.1, Some(130));
     for (seconds, held) in [(7 * DAY - 1, vec![2]), (1, vec![])] {
         pass(&node, seconds).await;
-        Moderation(&node).look_at_cases().await.unwrap();
+        Moderation::new(&node).review_cases().await.unwrap();
         assert_eq!(counts(&node).await, (0, held));
     }
     assert_eq!(make(&node, clear(Subject::Author, &key(1))).await.1, Some(0));
@@ -118,7 +118,7 @@ async fn relay_35_hidden_events_are_deleted_by_a_purge_or_when_their_time_is_ove
 async fn relay_35_a_command_deletes_no_case_because_of_its_own_configuration() {
     let node = node_with(settings(|rules| rules.undo_days = 0), &notes(1, 2)).await;
     let (case, _) = make(&node, ban(Subject::Author, &key(1))).await;
-    Moderation(&node).empty(case, None).await.unwrap();
+    Moderation::new(&node).empty_case(case, None).await.unwrap();
     assert_eq!(counts(&node).await, (0, vec![2]));
 }
 
@@ -128,15 +128,15 @@ async fn relay_35_the_leader_hides_late_events_and_gives_them_the_full_time() {
     let (case, _) = make(&node, ban(Subject::Author, &key(1))).await;
     let held_at = || node.settings().stored.bans[&case].held_at;
     // One arrives while no leader runs, and one later.
-    node.clock.advance(PAUSE);
+    node.clock.advance(REVIEW_INTERVAL_SECS);
     node.store.insert(Arc::new(event(1, 7, 0, &[]))).await;
-    let leader = tokio::spawn(run(Arc::clone(&node)));
+    let leader = tokio::spawn(moderate(Arc::clone(&node)));
     until(async || counts(&node).await == (0, vec![2])).await;
     assert_eq!(held_at(), NOW);
     node.clock.advance(1);
     node.store.insert(Arc::new(event(1, 7, 1, &[]))).await;
     until(async || counts(&node).await == (0, vec![3])).await;
-    assert_eq!(held_at(), NOW + PAUSE + 1);
+    assert_eq!(held_at(), NOW + REVIEW_INTERVAL_SECS + 1);
     pass(&node, 7 * DAY).await;
     until(async || counts(&node).await == (0, vec![])).await;
     leader.abort();
@@ -146,7 +146,7 @@ async fn relay_35_the_leader_hides_late_events_and_gives_them_the_full_time() {
 async fn relay_35_a_ban_reaches_an_event_once_its_author_is_no_operator() {
     let node = node_with(settings(|_| {}), &notes(2, 1)).await;
     let own = event(6, 1, 0, &[]);
-    let leader = tokio::spawn(run(Arc::clone(&node)));
+    let leader = tokio::spawn(moderate(Arc::clone(&node)));
     make(&node, grant(5, "moderator")).await;
     let (role, _) = make(&node, grant(6, "moderator")).await;
 
@@ -231,7 +231,7 @@ async fn relay_44_a_change_is_carried_out_when_all_before_it_are() {
             .collect::<Vec<_>>()
     };
     assert_eq!(done(), [true, false, false]);
-    Moderation(&node).carry_out_pending().await.unwrap();
+    Moderation::new(&node).carry_out_pending().await.unwrap();
     assert_eq!(done(), [true; 3]);
 }
 

@@ -1,9 +1,7 @@
 //! The removal of expired events (NIP-40).
 //!
-//! The *leader*, the node that does the relay's background work, *sweeps* the store for them at intervals. If the
-//! expiry may be due to a wrong clock, the removal is *sudden*: the sweep moves the event into the *quarantine*, from
-//! which it can come back for `undo_seconds`. The events that are moved together form a *case*. To *purge* a case is
-//! to delete its events early.
+//! The leader sweeps the store for them at intervals. If the expiry may be due to a wrong clock, the removal is sudden,
+//! and the event goes into the quarantine.
 
 use std::time::Duration;
 
@@ -24,8 +22,7 @@ pub(crate) fn service() -> Service {
         let period = Duration::from_secs(node.settings().fixed.limits.expiry_sweep_secs);
         loop {
             node.counters.expired.add(sweep(&node).await?);
-            // While the store is full, `reclaim_space` orders the purge of one case at a time, and
-            // `carried_out` waits until its events are deleted.
+            // While the store is full, purge one case at a time.
             while let Some(purge) = node.reclaim_space().await? {
                 node.carried_out(purge).await;
             }
@@ -39,11 +36,9 @@ pub(crate) fn service() -> Service {
 /// An event that is long overdue may not have expired at all, because the clock may be wrong. It goes into
 /// the quarantine, and so does every expired event after a jump of the clock. The others are deleted.
 pub(super) async fn sweep(node: &Node) -> Result<u64, Error> {
-    // The timeline records when the relay has run. A long gap in it counts as a jump of the clock.
     let timeline = Timeline::advance(node).await?;
     let is_doubtful = timeline.has_jumped_within(node.settings().undo_seconds());
-    // The events that have expired by `until` go into the quarantine. `SLACK` is how late a normal sweep may
-    // be.
+    // The events that have expired by then go into the quarantine.
     let until = if is_doubtful {
         timeline.now
     } else {
@@ -54,7 +49,6 @@ pub(super) async fn sweep(node: &Node) -> Result<u64, Error> {
     let mut removed = 0;
     if let Some(quarantine) = node.store.quarantine() {
         while let ids @ [_, ..] = &*quarantine.expired(until, 1000).await? {
-            // `held` is the number of events that have left the store.
             let held = removal.remove(ids).await?;
             if held == 0 {
                 // The authors of these events have asked to vanish (NIP-62), so the events are hidden and wait

@@ -1,20 +1,15 @@
-//! Prunes a store: applies the retention rules, and then the size limit (RELAY-28, 95). One such pass is a *run*.
+//! Prunes a store in one *pass*: applies the retention rules, and then the size limit (RELAY-28, 95).
 //!
-//! A retention rule *outdates* an event that is older than the rule allows. A rule may apply only to a *group*: a set
-//! of authors, which can include everybody in the contact lists of some keys (`follows_of`). A *cut* is a removal of
-//! the oldest events by the size limit. An event's *owner* is its author, or the recipient of a gift wrap.
+//! A rule *outdates* an event that is older than the rule allows. A *cut* is a removal of the oldest events by the size
+//! limit.
 //!
-//! An event that has simply aged is deleted. A *sudden* removal may come from a wrong setting or clock, so its events
-//! go into the *quarantine*, from which they can come back for `undo_days` (a setting). To detect changed settings,
-//! each run saves [`AppliedSettings`] for the next. A removal is sudden if any of these is true:
+//! An event that has simply aged is deleted, and a sudden removal goes into the quarantine. To detect changed settings,
+//! each pass saves [`AppliedSettings`] for the next. A removal is sudden if any of these is true:
 //!
-//! - The event is overdue by more than `SLACK`, which is how late a normal run may be.
+//! - The event is overdue by more than [`SLACK`].
 //! - The rules or the clock have changed within `undo_days`.
 //! - The owner has other events in the quarantine, and so may have left a group by mistake.
 //! - The size limit was lowered, or shows other signs of a mistake (`size.rs`).
-//!
-//! The events of one sudden removal form a numbered *case* in the quarantine, and to *purge* a case is to delete it
-//! early. `Timeline::elapsed` counts only the time during which the relay has run.
 
 use std::collections::HashMap;
 
@@ -26,15 +21,15 @@ use sha2::{Digest as _, Sha256};
 use super::{
     removals::{self, SuddenRemoval},
     restoration,
-    size::{Share, Usage},
+    size::{SizeClass, Usage},
     timeline::{SLACK, Timeline},
 };
 use crate::{
-    node::{Lists, Node},
-    settings::{Cause, Group, Hold, Record, RetentionDecision, Rules, Settings},
+    node::{ContactLists, Node},
+    settings::{CaseState, Cause, Group, Record, RetentionDecision, Rules, Settings},
 };
 
-/// The result of a run.
+/// The result of pruning a store.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Pruned {
@@ -48,20 +43,19 @@ pub struct Pruned {
     pub restored: u64,
 }
 
-/// The settings of the last complete run.
+/// The settings of the last complete pass.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AppliedSettings {
     /// A hash of the rules and their groups.
     rules: String,
-    /// The time of the first run with these rules. `None` if they seem to have always been in force.
+    /// The time of the first pass with these rules. `None` if they seem to have always been in force.
     changed_at: Option<i64>,
-    /// The size limit of that run.
     pub(super) max_bytes: Option<u64>,
-    /// The extent of the latest cut, by that run or an earlier one.
+    /// The extent of the latest cut, by that pass or an earlier one.
     pub(crate) cut: Option<SizeCut>,
     /// The latest drastic cut, as long as it may still turn out to be a mistake.
     drastic_cut: Option<DrasticCut>,
-    /// False after a run of 0.1.4, in which strangers' events may not have counted. Their first cut is then sudden.
+    /// False after a pass of 0.1.4, in which strangers' events may not have counted. Their first cut is then sudden.
     #[serde(default)]
     pub(super) counts_strangers: bool,
 }
@@ -83,7 +77,6 @@ pub(crate) struct SizeCut {
 }
 
 impl AppliedSettings {
-    /// The name under which the store keeps this value.
     pub(crate) const BLOB: &str = "relay.retention";
 }
 
@@ -118,39 +111,38 @@ pub(crate) async fn prune(node: &Node, only_count: bool) -> Result<Pruned, Error
     let changed_at = match &earlier {
         Some(earlier) if earlier.rules == rules => earlier.changed_at.map(|at| at.min(timeline.now)),
         Some(_) => Some(timeline.now),
-        // This is the first run.
         None => has_overdue_events(node, timeline.now)
             .await?
             .then_some(timeline.now),
     };
 
-    // A drastic cut stays in doubt until the limit is raised, the quarantine stops holding its case (`Hold::Since`), or
-    // `undo_days` have passed. `None` (no limit) compares as less than any limit, so it does not count as a raise.
-    let undo = settings.undo_seconds();
+    // A drastic cut stays in doubt until the limit is raised, its case has ended, or `undo_days` have passed. `None`
+    // (no limit) compares as less than any limit, so it does not count as a raise.
+    let undo_secs = settings.undo_seconds();
     let earlier_limit = earlier.as_ref().and_then(|earlier| earlier.max_bytes);
     let drastic_cut = earlier
         .as_ref()
         .and_then(|earlier| earlier.drastic_cut)
         .filter(|cut| {
             settings.size_limit() <= earlier_limit
-                && matches!(settings.hold(cut.case), Hold::Since(_))
-                && timeline.elapsed(cut.at) < undo
+                && matches!(settings.case_state(cut.case), CaseState::Since(_))
+                && timeline.elapsed(cut.at) < undo_secs
         });
 
     let mut pruner = Pruner::new(&*node.store, &settings, timeline.now, only_count).await?;
-    pruner.caution = Some(Caution {
-        is_unsettled: timeline.has_jumped_within(undo)
-            || changed_at.is_some_and(|at| timeline.elapsed(at) < undo),
+    pruner.sudden = Some(SuddenRemovalCheck {
+        is_unsettled: timeline.has_jumped_within(undo_secs)
+            || changed_at.is_some_and(|at| timeline.elapsed(at) < undo_secs),
         is_limit_doubtful: drastic_cut.is_some(),
         held_owners: (!removals::cases(node).await?.is_empty()).then(HashMap::new),
         earlier: earlier.clone(),
-        ..Caution::of(node)
+        ..SuddenRemovalCheck::of(node)
     });
 
-    let result = pruner.run().await?;
+    let result = pruner.prune_all().await?;
 
-    // Save this run's settings for the next run. `case` has the events that the size limit has removed suddenly.
-    let case = pruner.caution.as_ref().and_then(|caution| caution.by_size.case);
+    // Save the settings for the next pass.
+    let case = pruner.sudden.as_ref().and_then(|sudden| sudden.by_size.case);
     // A cut leaves about as many bytes as the limit, so one that is larger than the limit has removed more than
     // it has left.
     let is_drastic = drastic_cut.is_none() && Some(pruner.suddenly_cut) > settings.size_limit();
@@ -169,21 +161,21 @@ pub(crate) async fn prune(node: &Node, only_count: bool) -> Result<Pruned, Error
     if !only_count && earlier.as_ref() != Some(&applied) {
         node.save_blob(AppliedSettings::BLOB, &applied).await?;
     }
-    let has_no_room = pruner.has_no_room && settings.stranger_budget() > 0;
-    if !only_count && has_no_room != settings.stored.has_no_room {
-        let published = node.publish([Record::NoRoom(has_no_room)]).await;
+    let is_over_size_limit = pruner.is_over_size_limit && settings.stranger_budget() > 0;
+    if !only_count && is_over_size_limit != settings.stored.is_over_size_limit {
+        let published = node.publish([Record::NoRoom(is_over_size_limit)]).await;
         published.map_err(removals::engine_error)?;
     }
     Ok(result)
 }
 
-/// Returns `true` if some events are so overdue that the rules cannot have been in force so far. Before the
-/// first run, nothing else shows that the rules are new.
+/// Returns `true` if some events are so overdue that the rules cannot have been in force so far. Before the first pass,
+/// nothing else shows that the rules are new.
 async fn has_overdue_events(node: &Node, now: i64) -> Result<bool, Error> {
-    // Count what a run `SLACK` seconds ago would have removed. `true` is `only_count`.
+    // Count what a pass `SLACK` seconds ago would have removed.
     let mut dry_run = Pruner::new(&*node.store, &node.snapshot(), now - SLACK, true).await?;
     for rule in 0..dry_run.settings.rules.retention.rules.len() {
-        if dry_run.apply(rule).await? > 0 {
+        if dry_run.apply_rule(rule).await? > 0 {
             return Ok(true);
         }
     }
@@ -207,10 +199,10 @@ impl Node {
     }
 }
 
-/// The state with which a run recognises sudden removals and quarantines their events.
-pub(super) struct Caution<'r> {
-    /// The running relay. Its latest settings and time are checked before each removal by a rule, because groups may
-    /// gain members during the run, and the clock may be set back.
+/// The state with which a pass recognises sudden removals and quarantines their events.
+pub(super) struct SuddenRemovalCheck<'r> {
+    /// The node's latest settings and time are checked before each removal by a rule, because groups may gain members
+    /// during the pass, and the clock may be set back.
     node: &'r Node,
     /// True if the rules or the clock have changed within `undo_days`, and so may be wrong.
     is_unsettled: bool,
@@ -218,7 +210,7 @@ pub(super) struct Caution<'r> {
     pub(super) is_limit_doubtful: bool,
     /// Caches whether an owner has events in the quarantine. `None` if no sudden removal has any there.
     held_owners: Option<HashMap<PublicKey, bool>>,
-    /// The settings of the last run.
+    /// The settings of the last pass.
     pub(super) earlier: Option<AppliedSettings>,
     /// Quarantines the sudden removals by the rules.
     by_rule: SuddenRemoval<'r>,
@@ -226,8 +218,7 @@ pub(super) struct Caution<'r> {
     by_size: SuddenRemoval<'r>,
 }
 
-impl<'r> Caution<'r> {
-    /// Creates a value that has no reason for doubt yet.
+impl<'r> SuddenRemovalCheck<'r> {
     pub(super) fn of(node: &'r Node) -> Self {
         Self {
             node,
@@ -241,8 +232,8 @@ impl<'r> Caution<'r> {
     }
 }
 
-/// One run. It removes an event only if the rules outdate it under every *view* of the groups' members:
-/// `settings`, `restorable`, and the node's latest settings if there is a node.
+/// One pass. It removes an event only if the rules outdate it under every view of the groups' members: `settings`,
+/// `restorable`, and the node's latest settings if there is a node.
 pub(super) struct Pruner<'r> {
     pub(super) store: &'r dyn EventStore,
     /// The settings, with the groups' members computed from the stored contact lists.
@@ -250,53 +241,48 @@ pub(super) struct Pruner<'r> {
     /// Like `settings`, but quarantined contact lists count too, because undoing a ban would bring them back.
     pub(super) restorable: Settings,
     pub(super) now: i64,
-    /// True for a dry run, which removes nothing.
     pub(super) only_count: bool,
     /// Without this, no removal is sudden, so every removed event is deleted.
-    pub(super) caution: Option<Caution<'r>>,
+    pub(super) sudden: Option<SuddenRemovalCheck<'r>>,
     /// In a dry run, the bytes that the rules would have freed under the size limit.
     pub(super) freed: Usage,
-    /// True if the store stays above the size limit.
-    pub(super) has_no_room: bool,
-    /// The extent of this run's cut, if the size limit has removed anything.
+    pub(super) is_over_size_limit: bool,
+    /// The extent of this pass's cut, if the size limit has removed anything.
     pub(super) cut: Option<SizeCut>,
     /// The bytes that the size limit has removed suddenly.
     pub(super) suddenly_cut: u64,
 }
 
 impl<'r> Pruner<'r> {
-    /// Prepares a run with the settings `of` at the time `now`. It has no `caution` yet.
     pub(super) async fn new(
         store: &'r dyn EventStore,
-        of: &Settings,
+        base: &Settings,
         now: i64,
         only_count: bool,
     ) -> Result<Self, Error> {
-        // Copies the settings, and computes the groups' members from one selection of contact lists.
-        let with = async |lists: Lists| {
-            let mut settings = of.clone();
-            if !of.rules.retention.rules.is_empty() || of.size_limit().is_some() {
-                lists.resolve(store, &of.rules).await?.apply(&mut settings);
+        let with_members_from = async |lists: ContactLists| {
+            let mut settings = base.clone();
+            if !base.rules.retention.rules.is_empty() || base.size_limit().is_some() {
+                lists.resolve(store, &base.rules).await?.apply(&mut settings);
             }
             Ok::<_, Error>(settings)
         };
 
         Ok(Self {
             store,
-            settings: with(Lists::Stored).await?,
-            restorable: with(Lists::Restorable).await?,
+            settings: with_members_from(ContactLists::Stored).await?,
+            restorable: with_members_from(ContactLists::Restorable).await?,
             now,
             only_count,
-            caution: None,
+            sudden: None,
             freed: Usage::default(),
-            has_no_room: false,
+            is_over_size_limit: false,
             cut: None,
             suddenly_cut: 0,
         })
     }
 
-    /// Applies each rule, and then the size limit.
-    pub(super) async fn run(&mut self) -> Result<Pruned, Error> {
+    pub(super) async fn prune_all(&mut self) -> Result<Pruned, Error> {
         for (group, key) in self.missing_lists().await? {
             let key = nip19::npub(key);
             tracing::warn!(
@@ -306,19 +292,17 @@ impl<'r> Pruner<'r> {
 
         let mut pruned = Pruned::default();
         for rule in 0..self.settings.rules.retention.rules.len() {
-            pruned.by_rule.push(self.apply(rule).await?);
+            pruned.by_rule.push(self.apply_rule(rule).await?);
         }
-        // `shrink` (in `size.rs`) applies the size limit, and sets `self.cut` and `self.suddenly_cut`.
         pruned.by_size = self.shrink().await?;
 
-        if let Some(caution) = &self.caution {
-            // Record the number of events in each case. `finish(n)` skips that if it was done within the last `n`
-            // seconds, so 0 always records it.
-            caution.by_rule.finish(0).await?;
-            caution.by_size.finish(0).await?;
+        if let Some(sudden) = &self.sudden {
+            // Record the number of events in each case, however recently that was done.
+            sudden.by_rule.finish(0).await?;
+            sudden.by_size.finish(0).await?;
             pruned
                 .changes
-                .extend(caution.by_rule.case.into_iter().chain(caution.by_size.case));
+                .extend(sudden.by_rule.case.into_iter().chain(sudden.by_size.case));
         }
         Ok(pruned)
     }
@@ -354,20 +338,19 @@ impl<'r> Pruner<'r> {
             RetentionDecision::Outdated { rule, .. } => Some(rule),
             RetentionDecision::Kept | RetentionDecision::Hidden { .. } => None,
         };
-        let node_agrees =
-            |Caution { node, .. }: &Caution<'_>| rule(&node.settings(), node.clock.now()).is_some();
+        let node_agrees = |SuddenRemovalCheck { node, .. }: &SuddenRemovalCheck<'_>| {
+            rule(&node.settings(), node.clock.now()).is_some()
+        };
         rule(&self.settings, self.now).filter(|_| {
-            rule(&self.restorable, self.now).is_some() && self.caution.as_ref().is_none_or(node_agrees)
+            rule(&self.restorable, self.now).is_some() && self.sudden.as_ref().is_none_or(node_agrees)
         })
     }
 
-    /// Applies the rule with this index, and returns the number of events that it has removed.
-    async fn apply(&mut self, index: usize) -> Result<u64, Error> {
+    async fn apply_rule(&mut self, index: usize) -> Result<u64, Error> {
         let Some(until) = self.settings.rules.retention.rules[index].removes_until(self.now) else {
             return Ok(0);
         };
 
-        // Page through the events that are old enough, of the stored kinds to which this rule can apply.
         let stored = self.store.stats().await?.kinds;
         let kinds = stored.iter().map(|stats| stats.kind);
         let kinds = kinds.filter(|kind| self.settings.may_apply(index, *kind));
@@ -380,13 +363,13 @@ impl<'r> Pruner<'r> {
             for json in &page.events {
                 let event = Canonical::new(json);
                 if self.outdating_rule(event) == Some(index) {
-                    // An event that is overdue by more than `SLACK` would have been removed by an earlier run.
+                    // An earlier pass would have removed an event that is so overdue.
                     let is_sudden = event.created_at() < until.saturating_sub(SLACK)
                         || self.is_doubtful(event.owner()).await?;
                     ids.push((event.id(), is_sudden));
                     // A dry run leaves the event stored, so note its bytes if it counts towards the size limit.
-                    if let Some(share) = Share::of(&self.settings, &event).filter(|_| self.only_count) {
-                        self.freed.add(share, json.len() as u64);
+                    if let Some(class) = SizeClass::of(&self.settings, &event).filter(|_| self.only_count) {
+                        self.freed.add(class, json.len() as u64);
                     }
                 }
             }
@@ -397,7 +380,7 @@ impl<'r> Pruner<'r> {
 
     /// Returns `true` if the settings that outdate an owner's events may be a mistake.
     async fn is_doubtful(&mut self, owner: PublicKey) -> Result<bool, Error> {
-        let Some(caution) = &mut self.caution else {
+        let Some(sudden) = &mut self.sudden else {
             return Ok(false);
         };
 
@@ -409,42 +392,40 @@ impl<'r> Pruner<'r> {
             .any(|group| !group.follows_of.is_empty());
         // While the rules or the clock are unsettled, every owner is in doubt. Otherwise, an owner is in
         // doubt only if a group depends on contact lists and the owner already has quarantined events.
-        match caution.held_owners.as_mut().zip(self.store.quarantine()) {
-            Some((held, quarantine)) if has_groups && !caution.is_unsettled => {
+        match sudden.held_owners.as_mut().zip(self.store.quarantine()) {
+            Some((held, quarantine)) if has_groups && !sudden.is_unsettled => {
                 if let Some(is_held) = held.get(&owner) {
                     return Ok(*is_held);
                 }
-                // `i64::MAX` is the latest `created_at` to look for, so events of any date count.
                 let is_held = quarantine.has_events_of(owner, i64::MAX).await?;
                 Ok(*held.entry(owner).or_insert(is_held))
             }
-            _ => Ok(caution.is_unsettled),
+            _ => Ok(sudden.is_unsettled),
         }
     }
 
     /// Removes events, and returns their number. Each id has a flag that says whether its removal is sudden.
-    /// Sudden removals go into the quarantine if the run has a `caution`, and all other events are deleted.
     pub(super) async fn remove(&mut self, cause: Cause, ids: &[(EventId, bool)]) -> Result<u64, Error> {
         if self.only_count {
             return Ok(ids.len() as u64);
         }
 
-        let is_careful = self.caution.is_some();
-        // `ids_where(true)` are the events to quarantine, and `ids_where(false)` those to delete.
-        let ids_where = |sudden| -> Vec<_> {
-            let found = ids
-                .iter()
-                .filter(|(_, is_sudden)| (*is_sudden && is_careful) == sudden);
-            found.map(|(id, _)| *id).collect()
-        };
+        let mut to_quarantine = Vec::new();
+        let mut aged = Vec::new();
+        for &(id, is_sudden) in ids {
+            if is_sudden && self.sudden.is_some() {
+                to_quarantine.push(id);
+            } else {
+                aged.push(id);
+            }
+        }
 
-        let mut removed = match &mut self.caution {
-            Some(caution) if cause == Cause::Size => caution.by_size.remove(&ids_where(true)).await?,
-            Some(caution) => caution.by_rule.remove(&ids_where(true)).await?,
+        let mut removed = match &mut self.sudden {
+            Some(sudden) if cause == Cause::Size => sudden.by_size.remove(&to_quarantine).await?,
+            Some(sudden) => sudden.by_rule.remove(&to_quarantine).await?,
             None => 0,
         };
 
-        let aged = ids_where(false);
         if !aged.is_empty() {
             removed += self.store.delete([Filter::default().ids(aged)].into()).await?;
         }

@@ -1,19 +1,14 @@
 //! Moves suddenly removed events into the quarantine (RELAY-95).
 //!
-//! The relay removes events by its retention rules, its size limit and their expiry. A removal is *sudden* if ageing
-//! does not explain it, so a setting or the clock may be wrong. Such events go into the *quarantine*, which holds them
-//! outside the store for `undo_days`, so that they can come back.
-//!
-//! The quarantine groups its events into *cases*. A case is opened by publishing a `Record` in the log of the relay's
-//! settings. Operators see that record as a numbered *change*, and the case has the same number. To *purge* a case is
-//! to delete its events early. `settings.hold(case)` tells whether a case is held since some time, or was purged.
+//! A case is opened by publishing a [`Record`] in the stream of settings. Operators see that record as a change, and
+//! the case has the same number.
 
 use esker_events_api::{Error, PageLimits, Quarantine};
 use esker_nostr::{EventId, Filter};
 
 use crate::{
     node::Node,
-    settings::{Cause, Change, DAY, Hold, Operator, Record, Subject, Value},
+    settings::{CaseState, Cause, Change, DAY, Operator, Record, Subject, Value},
 };
 
 /// The number of events that one commit moves. Other writes wait for at most one such slice.
@@ -27,12 +22,11 @@ pub(super) fn engine_error(error: impl std::error::Error + Send + Sync + 'static
     Error::Engine(Box::new(error))
 }
 
-/// The sudden removals that one cause, such as the size limit, makes in one *run*: a periodic check for events to
-/// remove.
+/// The sudden removals that one cause, such as the size limit, makes in one pass of the pruner or one sweep.
 pub(super) struct SuddenRemoval<'n> {
     node: &'n Node,
     cause: Cause,
-    /// The case into which this run has moved events.
+    /// The case into which these events have moved.
     pub(super) case: Option<i64>,
 }
 
@@ -77,13 +71,12 @@ impl<'n> SuddenRemoval<'n> {
         Ok(removed)
     }
 
-    /// Returns the case for further events: that of this run, an open one from the last day, or a new one.
+    /// Returns the case for further events: the one in use, an open one from the last day, or a new one.
     async fn open(&mut self) -> Result<i64, Error> {
         let settings = self.node.snapshot();
         let now = self.node.clock.now();
 
-        // Only the ten newest cases are searched, which bounds the work. `open_since` is the time at which a case was
-        // opened. It is `None` once events have come back from the case, which then gets no more.
+        // Only the ten newest cases are searched, which bounds the work.
         let recent = settings
             .stored
             .removals
@@ -96,7 +89,7 @@ impl<'n> SuddenRemoval<'n> {
             });
 
         let known = self.case.or(recent.map(|(case, _)| *case));
-        let case = if let Some(case) = known.filter(|case| settings.hold(*case) != Hold::Purged) {
+        let case = if let Some(case) = known.filter(|case| settings.case_state(*case) != CaseState::Purged) {
             case
         } else {
             let record = Record::Removal {
@@ -116,8 +109,8 @@ impl<'n> SuddenRemoval<'n> {
         Ok(case)
     }
 
-    /// Records the size of the case, and restarts the time in which it can be undone. Does nothing if that was
-    /// done within the last `unless_within` seconds, or if this run has moved no events.
+    /// Records the size of the case, and restarts the time in which it can be undone. Does nothing if that was done
+    /// within the last `unless_within` seconds, or if no events were moved.
     pub(super) async fn finish(&self, unless_within: i64) -> Result<(), Error> {
         let Some((change, quarantine)) = self.case.zip(self.node.store.quarantine()) else {
             return Ok(());
@@ -134,7 +127,7 @@ impl<'n> SuddenRemoval<'n> {
             .get(change)
             .is_none_or(|made| made.events.is_some());
         if is_counted
-            && matches!(settings.hold(change), Hold::Since(since) if (since..since + unless_within).contains(&at))
+            && matches!(settings.case_state(change), CaseState::Since(since) if (since..since + unless_within).contains(&at))
         {
             return Ok(());
         }
@@ -168,7 +161,7 @@ pub(super) async fn cases(node: &Node) -> Result<Vec<(i64, &dyn Quarantine)>, Er
     let mut cases = quarantine.cases().await?;
     cases.retain(|case| {
         settings.stored.removals.contains_key(&case.number)
-            && matches!(settings.hold(case.number), Hold::Since(_))
+            && matches!(settings.case_state(case.number), CaseState::Since(_))
     });
     Ok(cases.iter().map(|case| (case.number, quarantine)).collect())
 }
@@ -186,7 +179,7 @@ impl Node {
                 tracing::warn!(
                     "the store is full, so the events of change {case} are deleted before their time"
                 );
-                // A purge is stored as a setting that denies the case. `Operator::Local` stands for the relay itself.
+                // A purge is stored as a setting that denies the case.
                 let reason = Value::Denied("the store was full".into());
                 let purge = Change::new(Subject::Quarantine, case.to_string(), Some(reason));
                 return Ok(Some(

@@ -1,12 +1,6 @@
 //! Brings events back from the quarantine if the settings keep them again (RELAY-95).
 //!
-//! A *sudden removal* is one that a wrong retention rule, size limit or clock may have caused. The relay does not
-//! delete its events at once. It moves them into the *quarantine*, which holds them outside the store for a limited
-//! time. If the operator corrects the mistake meanwhile, this file puts them back.
-//!
-//! A *case* is the events of one removal or ban in the quarantine. It has the number of the record that logs that
-//! change in the settings. The *size limit* bounds the total bytes of the stored events. A *group* is a set of authors
-//! that retention rules can name, and may include everyone whom some keys follow (`follows_of`).
+//! That happens when the operator corrects the retention rule, size limit or clock that has caused a sudden removal.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -15,10 +9,10 @@ use esker_nostr::{Event, EventFields as _, EventId};
 
 use super::{
     removals::{self, SLICE, engine_error},
-    size::{self, Share},
+    size::{self, SizeClass},
 };
 use crate::{
-    node::{Lists, Node},
+    node::{ContactLists, Node},
     settings::{Record, RetentionDecision, Settings},
 };
 
@@ -29,7 +23,7 @@ struct ReturningEvent {
     /// False if the event comes back whatever the size limit.
     needs_space: bool,
     /// `None` if the event does not count towards the size limit.
-    share: Option<Share>,
+    class: Option<SizeClass>,
     created_at: Reverse<i64>,
     id: Reverse<EventId>,
     bytes: u64,
@@ -66,7 +60,7 @@ async fn bring_back_once(node: &Node) -> Result<u64, Error> {
 
     // The groups' members are computed anew, since the previous pass may have restored contact lists.
     let mut settings = Settings::clone(&node.settings());
-    Lists::Stored
+    ContactLists::Stored
         .resolve(&*node.store, &settings.rules)
         .await?
         .apply(&mut settings);
@@ -88,9 +82,9 @@ async fn bring_back_once(node: &Node) -> Result<u64, Error> {
         let mut usage = size::usage(&*node.store, &settings, 0).await?;
         returning.sort_unstable();
         returning.retain(|event| {
-            event.share.is_none_or(|share| {
-                usage.add(share, event.bytes);
-                !event.needs_space || usage.against(share) <= limit
+            event.class.is_none_or(|class| {
+                usage.add(class, event.bytes);
+                !event.needs_space || usage.against(class) <= limit
             })
         });
     }
@@ -107,11 +101,9 @@ async fn bring_back_once(node: &Node) -> Result<u64, Error> {
         for slice in ids.chunks(SLICE) {
             events += restore(node, slice).await?;
         }
-        // `Node::restore` marks the events as not new, so that hooks do not get them a second time. A last call with an
-        // empty list marks where the restored events end.
+        // An empty list announces that the restore is over.
         node.restore(Vec::new()).await.map_err(engine_error)?;
 
-        // Log the return among the changes of the settings.
         let at = node.clock.now();
         node.publish([Record::Returned { case, events, at }])
             .await
@@ -135,11 +127,11 @@ fn decide(settings: &Settings, event: &Event, case: i64, now: i64) -> Option<Ret
     );
     // Some events do not count towards the size limit. Those that are kept forever may count, but come back even if
     // they exceed the limit.
-    let share = Share::of(settings, event);
+    let class = SizeClass::of(settings, event);
     (!is_expired && !is_outdated).then(|| ReturningEvent {
-        needs_space: matches!(share, Some(Share::Own | Share::Stranger))
+        needs_space: matches!(class, Some(SizeClass::Own | SizeClass::Stranger))
             && !settings.keeps_forever(event.kind(), event.owner()),
-        share,
+        class,
         created_at: Reverse(event.created_at()),
         id: Reverse(event.id()),
         bytes: event.json().len() as u64,
@@ -161,8 +153,7 @@ async fn restore(node: &Node, ids: &[EventId]) -> Result<u64, Error> {
             addresses: Vec::new(),
         };
         for held in quarantine.find(targets).await? {
-            // `ban` is the number of the ban's case.
-            if let Some(ban) = held.event().and_then(|event| node.settings().hides(&event)) {
+            if let Some(ban) = held.event().and_then(|event| node.settings().ban_hiding(&event)) {
                 // The ban's case gets another event, so the time in which it can be undone starts again.
                 crate::services::moderation::renew(node, ban)
                     .await

@@ -1,14 +1,8 @@
 //! The size limit (`events.kept_bytes`): removes the oldest events until the others fit, strangers' first (RELAY-28, 95, 99).
 //!
-//! A `Pruner` is one *run* of the periodic clean-up. It first applies the *retention rules*, which remove events by
-//! age, and then calls `shrink` in this file. A *cut* is what one run removes for the size limit. In a *dry run*
-//! (`only_count`), the pruner only counts.
+//! A removal that the store's growth explains deletes the event at once. It is sudden in three cases:
 //!
-//! A removal that the store's growth explains deletes the event at once. Any other removal is *sudden*, and may come
-//! from a mistake in the configuration. Its event goes into the *quarantine*, from which it can come back for a limited
-//! time. A removal is sudden in three cases:
-//!
-//! - The limit was lowered, and the store already fits the limit of the last run.
+//! - The limit was lowered, and the store already fits the limit of the last pass.
 //! - The limit is in doubt, because a recent sudden cut has removed more than it has left.
 //! - An earlier cut passed over the event, so a change of the settings has made it removable.
 //!
@@ -33,9 +27,9 @@ fn is_exempt(settings: &Settings, kind: u16) -> bool {
     is_lasting(kind) || settings.spares(kind)
 }
 
-/// The part of the limit that an event uses.
+/// How the size limit treats an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Share {
+pub(super) enum SizeClass {
     /// An allowed author's event, or anybody's if strangers have no limits. Only more of these push it out.
     Own,
     /// An encrypted message under another key. It is never removed.
@@ -44,7 +38,7 @@ pub(super) enum Share {
     Stranger,
 }
 
-impl Share {
+impl SizeClass {
     /// `None` if the event does not count towards the limit.
     pub(super) fn of(settings: &Settings, event: &impl EventFields) -> Option<Self> {
         let number = event.kind();
@@ -71,14 +65,14 @@ impl Share {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Usage {
     pub(super) all: u64,
-    /// The part of `Share::Own`.
+    /// The part of `SizeClass::Own`.
     pub(super) own: u64,
 }
 
 impl Usage {
-    pub(super) fn add(&mut self, share: Share, bytes: u64) {
+    pub(super) fn add(&mut self, class: SizeClass, bytes: u64) {
         self.all += bytes;
-        self.own += if share == Share::Own { bytes } else { 0 };
+        self.own += if class == SizeClass::Own { bytes } else { 0 };
     }
 
     fn less(self, other: Self) -> Self {
@@ -88,9 +82,13 @@ impl Usage {
         }
     }
 
-    /// The bytes that must fit the limit for an event of this share to stay.
-    pub(super) fn against(self, share: Share) -> u64 {
-        if share == Share::Own { self.own } else { self.all }
+    /// The bytes that must fit the limit for an event of this class to stay.
+    pub(super) fn against(self, class: SizeClass) -> u64 {
+        if class == SizeClass::Own {
+            self.own
+        } else {
+            self.all
+        }
     }
 }
 
@@ -118,8 +116,8 @@ pub(super) async fn usage(store: &dyn EventStore, settings: &Settings, enough: u
     let mut usage = Usage::default();
     while let Some(page) = pager.page(store).await? {
         for json in &page.events {
-            if let Some(share) = Share::of(settings, &Canonical::new(json)) {
-                usage.add(share, json.len() as u64);
+            if let Some(class) = SizeClass::of(settings, &Canonical::new(json)) {
+                usage.add(class, json.len() as u64);
             }
         }
     }
@@ -131,7 +129,6 @@ pub(super) async fn usage(store: &dyn EventStore, settings: &Settings, enough: u
 struct RemovalCandidate {
     created_at: i64,
     id: EventId,
-    /// The event's position in the store's change log, which lists events in their order of arrival.
     offset: i64,
     bytes: u64,
 }
@@ -147,11 +144,11 @@ impl Pruner<'_> {
         let mut usage = usage(self.store, &self.settings, limit).await?.less(self.freed);
         let mut removed = 0;
         if usage.all > usage.own {
-            removed += self.cut_share(Share::Stranger, limit, &mut usage).await?;
+            removed += self.cut_class(SizeClass::Stranger, limit, &mut usage).await?;
         }
-        removed += self.cut_share(Share::Own, limit, &mut usage).await?;
+        removed += self.cut_class(SizeClass::Own, limit, &mut usage).await?;
 
-        self.has_no_room = usage.all > limit;
+        self.is_over_size_limit = usage.all > limit;
         if usage.own > limit {
             tracing::warn!(
                 bytes = usage.own,
@@ -162,39 +159,36 @@ impl Pruner<'_> {
         Ok(removed)
     }
 
-    /// Removes the oldest events of a share until that fits the limit, and returns their number.
-    async fn cut_share(&mut self, share: Share, limit: u64, usage: &mut Usage) -> Result<u64, Error> {
-        // The cut records the end of the change log, so that the next run knows which events were stored before it.
+    /// Removes the oldest events of a class until that fits the limit, and returns their number.
+    async fn cut_class(&mut self, class: SizeClass, limit: u64, usage: &mut Usage) -> Result<u64, Error> {
+        // The cut records the end of the change log, so that the next pass knows which events were stored before it.
         let offset = self.store.log().end().await?.offset();
         let stats = self.store.stats().await?;
 
-        // `self.caution` has what is known of earlier runs, and `earlier` the limit and the cut that the last one
-        // saved. If there was no earlier limit, every removal is sudden.
-        let earlier = self.caution.as_ref().and_then(|caution| caution.earlier.clone());
+        // If there was no earlier limit, every removal is sudden.
+        let earlier = self.sudden.as_ref().and_then(|sudden| sudden.earlier.clone());
         let is_doubtful = self
-            .caution
+            .sudden
             .as_ref()
-            .is_some_and(|caution| caution.is_limit_doubtful);
+            .is_some_and(|sudden| sudden.is_limit_doubtful);
         let earlier_limit = earlier
             .as_ref()
-            .filter(|earlier| share == Share::Own || earlier.counts_strangers)
+            .filter(|earlier| class == SizeClass::Own || earlier.counts_strangers)
             .and_then(|earlier| earlier.max_bytes)
             .unwrap_or(u64::MAX);
         // The last cut removed all that it could of the events dated before `cut.created_at` and stored up to
-        // `cut.offset`. So if such an event is a candidate in this run, the settings that spared it have changed.
+        // `cut.offset`. So if such an event is a candidate now, the settings that spared it have changed.
         let last_cut = earlier
             .and_then(|earlier| earlier.cut)
-            .filter(|_| share == Share::Own);
+            .filter(|_| class == SizeClass::Own);
         let was_spared = |event: &RemovalCandidate| {
             last_cut.is_some_and(|cut| event.created_at < cut.created_at && event.offset <= cut.offset)
         };
 
-        // Each window begins at the time `from`, and is `seconds` long. `stats` has the dates of the oldest and the
-        // newest event, or `None` in an empty store.
         let mut from = stats.oldest.unwrap_or(0);
         let mut seconds = 3600;
         let mut removed = 0;
-        while usage.against(share) > limit && Some(from) <= stats.newest {
+        while usage.against(class) > limit && Some(from) <= stats.newest {
             // The window halves while it has too many events, and doubles after it had few.
             let window = counted_kinds(&self.settings, &stats)
                 .since(from)
@@ -209,26 +203,24 @@ impl Pruner<'_> {
             }
 
             let mut ids = Vec::new();
-            for event in self.candidates(window, share).await? {
-                let bytes = usage.against(share);
+            for event in self.candidates(window, class).await? {
+                let bytes = usage.against(class);
                 if bytes <= limit {
                     break;
                 }
                 // Growth explains only the bytes above the earlier limit. If that was 100 MB, the store has 105 MB and
                 // the limit is 80 MB, then 5 MB are deleted, and the next 20 MB are sudden.
                 let is_sudden = is_doubtful || bytes <= earlier_limit || was_spared(&event);
-                // From `suddenly_cut` and `cut`, the pruner derives the doubt and the last cut of the next run.
                 self.suddenly_cut += if is_sudden { event.bytes } else { 0 };
                 ids.push((event.id, is_sudden));
                 let mut freed = Usage::default();
-                freed.add(share, event.bytes);
+                freed.add(class, event.bytes);
                 *usage = usage.less(freed);
-                if share == Share::Own {
+                if class == SizeClass::Own {
                     let created_at = event.created_at;
                     self.cut = Some(SizeCut { created_at, offset });
                 }
             }
-            // This quarantines the sudden removals, and deletes the other events.
             removed += self.remove(Cause::Size, &ids).await?;
 
             let Some(next) = from.checked_add(seconds) else {
@@ -241,16 +233,16 @@ impl Pruner<'_> {
     }
 
     /// Returns the events of a window that the limit may remove, the oldest first.
-    async fn candidates(&self, window: Filter, share: Share) -> Result<Vec<RemovalCandidate>, Error> {
-        // A retention rule may keep the events of a group of authors forever, and a ban can take authors out of such a
-        // group. `self.restorable` is the settings as they would be with those bans undone. An event is spared if
-        // either version keeps it. A dry run also skips the events that it has already counted for a rule.
+    async fn candidates(&self, window: Filter, class: SizeClass) -> Result<Vec<RemovalCandidate>, Error> {
+        // A retention rule may keep the events of a group forever, and a ban can take authors out of such a group. So
+        // an event is also spared if it would be kept with the bans undone. A dry run skips the events that it has
+        // already counted for a rule.
         let may_go = |event: Canonical<'_>| {
             let is_spared = |settings: &Settings| settings.keeps_forever(event.kind(), event.owner());
             let is_gone = self.only_count && self.outdating_rule(event).is_some();
-            let is_of_share = |settings| Share::of(settings, &event) == Some(share);
+            let is_of_share = |settings| SizeClass::of(settings, &event) == Some(class);
             is_of_share(&self.settings)
-                && (share == Share::Own || is_of_share(&self.restorable))
+                && (class == SizeClass::Own || is_of_share(&self.restorable))
                 && !is_spared(&self.settings)
                 && !is_spared(&self.restorable)
                 && !is_gone

@@ -10,7 +10,9 @@ use esker_events_api::{Clock, Options};
 use esker_events_memory::MemoryStore;
 use esker_nostr::{Event, EventFields, testing::unsigned};
 
-use super::{PAUSE, Pruner, expiry::sweep, pruner::Caution, run, timeline::SLACK};
+use super::{
+    PASS_INTERVAL_SECS, Pruner, expiry::sweep, keep_pruning, pruner::SuddenRemovalCheck, timeline::SLACK,
+};
 use crate::{
     node::Node,
     services::moderation::{
@@ -73,7 +75,7 @@ async fn relay_28_a_ban_that_can_be_undone_takes_the_protection_from_nobody() {
         .change(Operator::Local, ban(Subject::Author, &key(1)))
         .await
         .unwrap();
-    Moderation(&node).carry_out_pending().await.unwrap();
+    Moderation::new(&node).carry_out_pending().await.unwrap();
     for only_count in [true, false] {
         assert_eq!(prune(&node, only_count).await, [1, 0, 1, 0]);
     }
@@ -82,7 +84,7 @@ async fn relay_28_a_ban_that_can_be_undone_takes_the_protection_from_nobody() {
     node.change(Operator::Local, ban(Subject::Quarantine, &case))
         .await
         .unwrap();
-    Moderation(&node).carry_out_pending().await.unwrap();
+    Moderation::new(&node).carry_out_pending().await.unwrap();
     assert_eq!(prune(&node, false).await, [0, 0, 1, 0]);
 }
 
@@ -91,11 +93,11 @@ async fn relay_28_a_run_spares_an_author_who_joins_a_group_meanwhile() {
     let events = [2, 3].map(|author| event(author, 1, 60 * DAY, &[]));
     let node = node_with(settings(configure), &events).await;
     let settings = node.snapshot();
-    let mut run = Pruner::new(&*node.store, &settings, NOW, false).await.unwrap();
-    run.caution = Some(Caution::of(&node));
+    let mut pruner = Pruner::new(&*node.store, &settings, NOW, false).await.unwrap();
+    pruner.sudden = Some(SuddenRemovalCheck::of(&node));
     node.store.insert(Arc::new(event(1, 3, 0, &[2]))).await;
     assert!(node.resolve_groups().await.unwrap() && !node.resolve_groups().await.unwrap());
-    run.run().await.unwrap();
+    pruner.prune_all().await.unwrap();
     assert_eq!(kept(&node, &events).await, [true, false]);
 }
 
@@ -103,11 +105,11 @@ async fn relay_28_a_run_spares_an_author_who_joins_a_group_meanwhile() {
 async fn relay_28_the_leader_prunes_after_a_reload_and_then_each_hour() {
     let events = [DAY + 1, DAY].map(|age| event(2, 7, age, &[]));
     let node = node_with(settings(|_| {}), &events).await;
-    let leader = tokio::spawn(run(Arc::clone(&node)));
+    let leader = tokio::spawn(keep_pruning(Arc::clone(&node)));
     tokio::task::yield_now().await;
     node.reconfigure(configure).await.unwrap();
     until(async || kept(&node, &events).await == [false, true]).await;
-    node.clock.advance(PAUSE);
+    node.clock.advance(PASS_INTERVAL_SECS);
     until(async || kept(&node, &events).await == [false, false]).await;
     leader.abort();
 }
@@ -149,10 +151,10 @@ async fn relay_28_a_run_names_the_contact_lists_that_its_groups_lack() {
         (vec![event(1, 3, 0, &[])], vec![]),
     ] {
         let node = node_with(settings(configure), &events).await;
-        let run = Pruner::new(&*node.store, &node.snapshot(), NOW, false)
+        let pruner = Pruner::new(&*node.store, &node.snapshot(), NOW, false)
             .await
             .unwrap();
-        assert_eq!(run.missing_lists().await.unwrap(), missing);
+        assert_eq!(pruner.missing_lists().await.unwrap(), missing);
     }
 }
 
@@ -190,10 +192,10 @@ async fn relay_28_a_group_that_no_rule_names_needs_no_contact_list() {
         &[],
     )
     .await;
-    let run = Pruner::new(&*node.store, &node.snapshot(), NOW, false)
+    let pruner = Pruner::new(&*node.store, &node.snapshot(), NOW, false)
         .await
         .unwrap();
-    assert_eq!(run.missing_lists().await.unwrap(), []);
+    assert_eq!(pruner.missing_lists().await.unwrap(), []);
 }
 
 async fn held(node: &Node) -> u64 {
@@ -243,7 +245,7 @@ async fn relay_95_only_an_event_that_has_just_aged_is_deleted_at_once() {
 
     // Steady pruning writes nothing into the quarantine or the settings.
     let records = node.settings().stored.number;
-    pass(&node, PAUSE).await;
+    pass(&node, PASS_INTERVAL_SECS).await;
     assert_eq!(node.prune_once(false).await.unwrap().by_rule, [1]);
     assert_eq!((held(&node).await, node.settings().stored.number), (1, records));
 
@@ -271,7 +273,7 @@ async fn relay_95_after_a_drastic_cut_arrivals_delete_nothing_until_it_is_final(
         let node = node_with(settings(limit(10)), &notes[..21]).await;
         let case = node.prune_once(false).await.unwrap().changes[0];
 
-        pass(&node, PAUSE).await;
+        pass(&node, PASS_INTERVAL_SECS).await;
         insert(&node, &notes[21..26]).await;
         node.prune_once(false).await.unwrap();
 
@@ -285,7 +287,7 @@ async fn relay_95_after_a_drastic_cut_arrivals_delete_nothing_until_it_is_final(
             node.prune_once(false).await.unwrap();
         }
 
-        pass(&node, 7 * DAY - PAUSE - i64::from(end != "time")).await;
+        pass(&node, 7 * DAY - PASS_INTERVAL_SECS - i64::from(end != "time")).await;
         insert(&node, &notes[26..]).await;
         assert_eq!(node.prune_once(false).await.unwrap().by_size, 4);
 
@@ -362,7 +364,7 @@ async fn relay_28_the_size_limit_spares_a_group_whose_list_a_ban_hides() {
     node.change(Operator::Local, ban(Subject::Author, &key(1)))
         .await
         .unwrap();
-    Moderation(&node).carry_out_pending().await.unwrap();
+    Moderation::new(&node).carry_out_pending().await.unwrap();
     node.prune_once(false).await.unwrap();
     assert_eq!(kept(&node, &events).await, [false, true, false]);
 }
@@ -378,7 +380,7 @@ async fn relay_95_a_mistaken_rule_deletes_nothing_within_the_undo_days() {
         while node.clock.now() < end {
             node.prune_once(false).await.unwrap();
             pass(&node, SLACK.min(end - node.clock.now())).await;
-            Moderation(&node).look_at_cases().await.unwrap();
+            Moderation::new(&node).review_cases().await.unwrap();
         }
         assert_eq!(node.store.stats().await.unwrap().events, 0);
         node.reconfigure(keep_days(300)).await.unwrap();
@@ -395,7 +397,7 @@ async fn relay_95_friends_notes_come_back_when_the_contact_list_is_repaired() {
         event(2, 1, 90 * DAY, &[]),
         event(3, 1, 90 * DAY, &[]),
         // It ages while its author is no member.
-        event(2, 1, 30 * DAY - PAUSE - 9, &[]),
+        event(2, 1, 30 * DAY - PASS_INTERVAL_SECS - 9, &[]),
         event(4, 1, 90 * DAY, &[]),
         event(2, 1, 91 * DAY, &[]),
     ];
@@ -407,13 +409,13 @@ async fn relay_95_friends_notes_come_back_when_the_contact_list_is_repaired() {
     node.prune_once(false).await.unwrap();
     insert(&node, &notes).await;
 
-    let leader = tokio::spawn(run(Arc::clone(&node)));
+    let leader = tokio::spawn(keep_pruning(Arc::clone(&node)));
     until(async || held(&node).await == 1).await;
 
     insert(&node, &list(8, &[])).await;
     for expected in [5, 6] {
         node.resolve_groups().await.unwrap();
-        pass(&node, PAUSE).await;
+        pass(&node, PASS_INTERVAL_SECS).await;
         until(async || held(&node).await == expected).await;
     }
 
@@ -563,7 +565,7 @@ async fn relay_97_what_a_jump_of_the_clock_removes_comes_back() {
         .change(Operator::Local, ban(Subject::Author, &key(2)))
         .await
         .unwrap();
-    Moderation(&node).carry_out_pending().await.unwrap();
+    Moderation::new(&node).carry_out_pending().await.unwrap();
     sweep(&node).await.unwrap();
     node.clock.advance(9);
     assert_eq!((sweep(&node).await.unwrap(), held(&node).await), (1, 1));
@@ -571,7 +573,7 @@ async fn relay_97_what_a_jump_of_the_clock_removes_comes_back() {
     node.clock.set(NOW + 730 * DAY);
     for _ in 0..2 {
         sweep(&node).await.unwrap();
-        Moderation(&node).look_at_cases().await.unwrap();
+        Moderation::new(&node).review_cases().await.unwrap();
         node.clock.advance(60);
     }
     node.reconfigure(keep_days(9999)).await.unwrap();
@@ -580,12 +582,12 @@ async fn relay_97_what_a_jump_of_the_clock_removes_comes_back() {
         (0, 3)
     );
     node.reconfigure(keep_days(30)).await.unwrap();
-    let leader = tokio::spawn(run(Arc::clone(&node)));
+    let leader = tokio::spawn(keep_pruning(Arc::clone(&node)));
     until(async || held(&node).await == 4).await;
     node.clock.set(NOW + 100);
     until(async || kept(&node, &events).await == [true, true, true, false]).await;
     node.undo(Operator::Local, &[case]).await.unwrap();
-    Moderation(&node).carry_out_pending().await.unwrap();
+    Moderation::new(&node).carry_out_pending().await.unwrap();
     assert_eq!(kept(&node, &events).await, [true; 4]);
     leader.abort();
 }

@@ -1,11 +1,11 @@
 //! Records the times at which the relay has run (RELAY-97).
 //!
-//! The *quarantine* holds removed events for some days, so that their removal can be undone. Those days count only
-//! while the relay runs. Otherwise a wrong clock could end them at once, and the events would be deleted permanently.
+//! The days for which the quarantine holds events count only while the relay runs. Otherwise a wrong clock could end
+//! them at once, and the events would be deleted permanently.
 //!
-//! The *leader*, the one node (process of the relay) that does the maintenance, saves the present time in the store
-//! regularly. A gap of more than `SLACK` seconds since the saved time is a *jump*: the relay was off, or the clock has
-//! jumped ahead. The two look the same, and neither counts as running time.
+//! The leader saves the present time in the store regularly. A gap of more than [`SLACK`] seconds since the saved time
+//! is a *jump*: the relay was off, or the clock has jumped ahead. The two look the same, and neither counts as running
+//! time.
 
 use std::time::Duration;
 
@@ -44,7 +44,6 @@ pub(crate) struct Timeline {
 }
 
 impl Timeline {
-    /// The name under which the store keeps the timeline.
     pub(crate) const BLOB: &str = "relay.timeline";
 
     /// Returns the timeline up to the present, and whether the stored one is out of date.

@@ -3,7 +3,7 @@ use esker_nostr::{Event, EventFields};
 use super::{
     DAY, NOW, OWNER, allow, ban, circle, clear, event, grant, group, key, kinds, operator, settings,
 };
-use crate::settings::{Effect, Hold, Keep, Record, RetentionDecision, Rules, Settings, Subject};
+use crate::settings::{CaseState, Effect, Keep, Record, RetentionDecision, Rules, Settings, Subject};
 
 use crate::settings::retention_warnings;
 
@@ -124,11 +124,11 @@ fn relay_35_a_case_lasts_from_a_ban_until_it_is_lifted() {
     let case = settings.make(ban(Subject::Author, &key(1)));
     settings.make(ban(Subject::Author, &key(1)));
     assert_eq!(
-        (retention(&settings, &note), settings.hold(case)),
-        (RetentionDecision::Hidden { case }, Hold::Since(NOW))
+        (retention(&settings, &note), settings.case_state(case)),
+        (RetentionDecision::Hidden { case }, CaseState::Since(NOW))
     );
     assert_eq!(
-        [event(1, 5, 0, &[]), event(2, 1, 0, &[])].map(|event| settings.hides(&event)),
+        [event(1, 5, 0, &[]), event(2, 1, 0, &[])].map(|event| settings.ban_hiding(&event)),
         [None, None]
     );
     assert_eq!(
@@ -150,16 +150,16 @@ fn relay_35_a_case_lasts_from_a_ban_until_it_is_lifted() {
         events: 0,
         at: 0,
     });
-    assert_eq!(settings.hold(case), Hold::Since(NOW + 5));
+    assert_eq!(settings.case_state(case), CaseState::Since(NOW + 5));
     assert_eq!(settings.stored.history.get(case).unwrap().events, Some(3));
 
     let lifted = settings.make(allow(Subject::Author, &key(1)));
     assert_eq!(
-        (retention(&settings, &note), settings.hold(case)),
-        (RetentionDecision::Kept, Hold::Lifted)
+        (retention(&settings, &note), settings.case_state(case)),
+        (RetentionDecision::Kept, CaseState::Lifted)
     );
     let again = settings.make(ban(Subject::Event, &note.id()));
-    assert_eq!(settings.hold(again), Hold::Since(NOW));
+    assert_eq!(settings.case_state(again), CaseState::Since(NOW));
     let purged = settings.make(ban(Subject::Quarantine, &again));
     let effects = [
         (lifted, Effect::Restore(case)),
@@ -167,8 +167,8 @@ fn relay_35_a_case_lasts_from_a_ban_until_it_is_lifted() {
         (purged, Effect::Purge(again)),
     ];
     assert_eq!(
-        (&settings.stored.pending, settings.hold(again)),
-        (&effects.into_iter().collect(), Hold::Purged)
+        (&settings.stored.pending, settings.case_state(again)),
+        (&effects.into_iter().collect(), CaseState::Purged)
     );
 }
 
@@ -177,15 +177,15 @@ fn relay_32_only_an_admins_ban_hides_the_events_of_an_operator() {
     let mut settings = settings(|_| {}).with([grant(5, "moderator"), grant(6, "moderator")]);
     let note = event(6, 1, 0, &[]);
     let case = settings.make_as(operator(5), ban(Subject::Event, &note.id()));
-    assert_eq!(settings.hides(&note), None);
+    assert_eq!(settings.ban_hiding(&note), None);
     let demoted = settings
         .clone()
         .with([clear(Subject::Right, &format!("{} moderator", key(6)))]);
-    assert!(demoted.hides(&note) == Some(case) && demoted.may_hide_more_than(&settings));
+    assert!(demoted.ban_hiding(&note) == Some(case) && demoted.may_hide_more_than(&settings));
     let before = settings.clone();
     let second = settings.make_as(operator(OWNER), ban(Subject::Event, &note.id()));
     assert_eq!(
-        (settings.hides(&note), settings.stored.pending[&second]),
+        (settings.ban_hiding(&note), settings.stored.pending[&second]),
         (Some(case), Effect::Hide(case))
     );
     assert!(!settings.may_hide_more_than(&before));
@@ -196,8 +196,11 @@ fn relay_32_only_an_admins_ban_hides_the_events_of_an_operator() {
     rules.info.pubkey = key(7).to_string();
     settings.configure(rules);
     assert_eq!(
-        (settings.hides(&event(7, 1, 0, &[])), settings.hold(case)),
-        (None, Hold::Lifted)
+        (
+            settings.ban_hiding(&event(7, 1, 0, &[])),
+            settings.case_state(case)
+        ),
+        (None, CaseState::Lifted)
     );
     assert!(settings.may_hide_more_than(&before));
 }

@@ -2,13 +2,13 @@ use esker_nostr::{Event, EventFields, PublicKey, testing::unsigned};
 use serde_json::json;
 
 use super::{NOW, OWNER, allow, ban, circle, event, group, key, keys, kinds, set, settings, with_fixed};
-use crate::settings::{Group, Keep, Kinds, Rules, Settings, Subject, Write};
+use crate::settings::{Group, Keep, Kinds, Rules, Settings, Subject, WriteRequest};
 
 /// The refusal of an event from a client with these keys, or nothing.
 fn refusal(settings: &Settings, people: Option<&[u64]>, event: &Event) -> String {
     let keys: Option<Vec<PublicKey>> = people.map(|people| people.iter().copied().map(key).collect());
     let ask = |is_verified| {
-        settings.may_write(&Write {
+        settings.may_write(&WriteRequest {
             event,
             keys: keys.as_deref(),
             is_verified,

@@ -2,14 +2,6 @@
 //!
 //! Each step first stores what is needed to resume it, and the order's status at the authority decides the next
 //! step (RELAY-191).
-//!
-//! An *order* asks a certificate authority for one certificate. The relay places it, answers a *challenge* to
-//! prove that it controls the host, sends a signing request, and downloads the certificate.
-//!
-//! `self.entry` is the progress that all nodes (the relay's processes) share, and `self.save` stores it. It has the
-//! account, the open order's URL, the answer to the challenge, and the *order key*, which is the private key of the
-//! new certificate. `entry.usage` counts requests against the authority's rate limits. `present` is the certificate
-//! that is being replaced, if there is one.
 
 use std::time::Duration;
 
@@ -41,12 +33,12 @@ impl OrderClient {
     /// Takes the stored order, or a new one, to its end. After an error, another call resumes it.
     pub(super) async fn advance(
         &mut self,
-        present: Option<&Certificate>,
+        current: Option<&Certificate>,
     ) -> Result<OrderOutcome, OrderFailure> {
         let account = self.account().await?;
         let opened = match self.entry.order_url() {
             Some(url) => account.order(url).await.map_err(OrderFailure::from),
-            None => self.new_order(&account, present).await,
+            None => self.new_order(&account, current).await,
         };
         let mut order = match opened {
             Ok(order) => order,
@@ -68,13 +60,12 @@ impl OrderClient {
             return completed;
         }
 
-        // The authority has rejected the order.
         let mut failure = rejection(&mut order).await?;
         // An order has a key only after its challenge has passed, and `note_rejection` then clears the challenge. So if
         // a challenge remains, it is the cause of the rejection.
         self.entry.note_rejection();
         if self.entry.challenge.is_some() {
-            failure.message = format!("{} failed: {failure}", self.challenge_type().1);
+            failure.message = format!("{} failed: {failure}", self.challenge_name());
         }
         Ok(self.close(failure))
     }
@@ -126,19 +117,18 @@ impl OrderClient {
     async fn new_order(
         &mut self,
         account: &Account,
-        present: Option<&Certificate>,
+        current: Option<&Certificate>,
     ) -> Result<Order, OrderFailure> {
         let now = self.now();
         self.entry.usage.spend(&ORDERS, 1, now);
         self.save().await?;
 
         let names = [Identifier::Dns(self.identity.url.host())];
-        // A renewal that names its predecessor counts against no limit. If the authority refuses it, a plain
-        // order follows. `names_predecessor` is true only on every second attempt, because some authorities refuse
-        // with a status 500, which looks like an outage.
-        let predecessor = present
+        // A renewal that names its predecessor counts against no limit. If the authority refuses it, a plain order
+        // follows.
+        let predecessor = current
             .filter(|_| self.entry.names_predecessor())
-            .and_then(|present| CertificateIdentifier::try_from(&present.leaf).ok());
+            .and_then(|current| CertificateIdentifier::try_from(&current.leaf).ok());
         let renewal = match predecessor {
             Some(id) => Some(
                 account
@@ -163,8 +153,7 @@ impl OrderClient {
     async fn complete(&mut self, order: &mut Order) -> Result<OrderOutcome, OrderFailure> {
         if order.state().status == OrderStatus::Pending {
             if !self.answer_challenge(order).await? {
-                let message = format!("the authority does not offer {}", self.challenge_type().1);
-                // The next order prefers the other type of challenge.
+                let message = format!("the authority does not offer {}", self.challenge_name());
                 self.entry.prefers_http = !self.entry.prefers_http;
                 return Ok(self.close(OrderFailure::new(FailureCause::Other, message)));
             }
@@ -193,12 +182,19 @@ impl OrderClient {
             })
     }
 
-    /// The challenge for the open order, and its name.
-    fn challenge_type(&self) -> (ChallengeType, &'static str) {
+    fn challenge_type(&self) -> ChallengeType {
         if self.uses_http() {
-            (ChallengeType::Http01, "HTTP-01")
+            ChallengeType::Http01
         } else {
-            (ChallengeType::TlsAlpn01, "TLS-ALPN-01")
+            ChallengeType::TlsAlpn01
+        }
+    }
+
+    fn challenge_name(&self) -> &'static str {
+        if self.uses_http() {
+            "HTTP-01"
+        } else {
+            "TLS-ALPN-01"
         }
     }
 
@@ -212,13 +208,13 @@ impl OrderClient {
         if authorization.status != AuthorizationStatus::Pending {
             return Ok(true);
         }
-        let Some(mut challenge) = authorization.challenge(self.challenge_type().0) else {
+        let Some(mut challenge) = authorization.challenge(self.challenge_type()) else {
             return Ok(false);
         };
 
         self.entry.challenge = Some(Challenge {
             token: challenge.token.clone(),
-            answer: challenge.key_authorization().as_str().to_owned(),
+            key_authorization: challenge.key_authorization().as_str().to_owned(),
         });
         self.save().await?;
         if challenge.status == ChallengeStatus::Pending {

@@ -3,8 +3,8 @@
 //! Each request is sent once, because its nonce is valid only once (RFC 8555, section 6.5). The caller retries
 //! by resuming the order.
 //!
-//! instant-acme is the library that orders certificates from an *authority*. Every error is returned as an
-//! `OrderFailure` inside its `Error::Other`, from which the caller takes it out again.
+//! Every error is returned as an [`OrderFailure`] inside instant-acme's `Error::Other`, from which the caller takes it
+//! out again.
 
 use std::time::{Duration, UNIX_EPOCH};
 

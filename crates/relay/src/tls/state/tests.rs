@@ -26,7 +26,7 @@ fn fail_validations(entry: &mut CertificateEntry, now: i64) -> Vec<bool> {
         entry.open_order(String::new(), now);
         entry.challenge = Some(Challenge {
             token: String::new(),
-            answer: String::new(),
+            key_authorization: String::new(),
         });
         entry.close_order(now);
     }
@@ -201,12 +201,12 @@ async fn relay_190_a_leader_that_starts_in_the_past_waits_ten_minutes_before_it_
     };
     let source = CertificateSource::Authority(authority.clone());
     let identity = Identity::new(Url::parse("wss://relay.test").unwrap(), source).unwrap();
-    let key = identity.key(&authority);
+    let key = identity.entry_name(&authority);
     let mut entry = CertificateEntry::default();
     entry.usage.spend(&FAILED_VALIDATIONS, 5, NOW);
     entry.save(&node, &key).await.unwrap();
     node.clock.set(1000);
-    let leader = tokio::spawn(ordering::run(Arc::clone(&node), identity, authority));
+    let leader = tokio::spawn(ordering::keep_valid(Arc::clone(&node), identity, authority));
     for (seconds, due_at) in [(598, NOW + 721), (4, 1721)] {
         sleep(Duration::from_secs(seconds)).await;
         assert_eq!(

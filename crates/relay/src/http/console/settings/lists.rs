@@ -1,10 +1,6 @@
-//! The lists of allowed and banned authors, words, kinds, addresses and events in the operators' web console.
+//! The cards of the settings page with the allowed and banned authors, words, kinds, addresses and events.
 //!
-//! Each list is a card on the settings page. A *subject* is the type of thing that a list holds. An entry has one of
-//! two origins: the configuration lists it, or an operator has made a *decision* about it, which is stored in the
-//! database. A decision overrides the configuration.
-//!
-//! `Console` has the request, the operator who made it, and the settings. `People` has the display names of authors.
+//! The configuration lists an entry, or an operator has made a decision about it, which overrides the configuration.
 
 use std::collections::HashMap;
 
@@ -165,7 +161,6 @@ impl ListPage {
             .filter(|_| subject == Subject::Author)
             .map_or_else(|| entry.clone(), |pubkey| people.name(pubkey));
         Row {
-            // This is the value of the check box. An empty value means that the row cannot be selected.
             entry: if key.is_some() {
                 String::new()
             } else {
@@ -179,7 +174,6 @@ impl ListPage {
     /// Shows the list, with a form that adds an entry if the operator may do that.
     pub(super) fn card(&self, console: &Console, people: &People) -> Markup {
         let (subject, heading, example) = self.about;
-        // An empty entry asks whether the operator may make this decision in general.
         let may_allow = console.may(subject, "", Value::Allowed);
         let may_ban = console.may(subject, "", Value::Denied);
         let rows = self
@@ -194,7 +188,6 @@ impl ListPage {
                 @if may_allow || may_ban {
                     // The decision has no default, so pressing Enter too early decides nothing.
                     form.line method="post" action="/admin/change" {
-                        // `ask` makes the operator confirm a ban, or a decision that overrides an earlier one.
                         (hidden("subject", subject.name())) (hidden("ask", "yes"))
                         (labelled(&format!("New {}", subject.name()), &html! { input name="entry" required placeholder=(example); }))
                         (reason(""))

@@ -1,9 +1,5 @@
-//! Tells operators in the web console where a setting comes from: an operator's change at run time, a key of the
-//! configuration, or a default (RELAY-64). A change is identified by its *subject* (such as authors) and its *entry*
-//! (such as one author's public key).
-//!
-//! `console.settings.stored` has the operators' changes and their history. `foreign` shows text that somebody else
-//! wrote, isolated so that its direction cannot reorder the text around it.
+//! Tells operators where a setting comes from: an operator's change, a key of the configuration, or a default
+//! (RELAY-64).
 
 use esker_nostr::PublicKey;
 use maud::{Markup, html};

@@ -1,7 +1,6 @@
 //! Sends an upload to an S3 bucket while it arrives, for a relay process that has no space for a spool (RELAY-188).
 //!
-//! A *spool* is the local file that normally holds an upload until it is complete. Without one, a background task runs
-//! a single PUT request, and a channel feeds its body.
+//! A background task makes a single PUT request, and a channel feeds its body.
 
 use std::{io, mem};
 

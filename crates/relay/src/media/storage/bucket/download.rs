@@ -62,7 +62,6 @@ impl Download {
                 Ok(None) => io::ErrorKind::UnexpectedEof.into(),
                 Err(error) => io::Error::other(error),
             };
-            // Pause before the next attempt. `wait` returns `false` if no attempt is left.
             if !retries.wait(None).await {
                 return Err(error);
             }

@@ -8,9 +8,8 @@
 //! other, while an idle connection holds no context. Clients keep no context for what they send.
 //!
 //! An event's message has three parts: the *head*, such as `["EVENT","sub",`, the *body*, which is the event's JSON,
-//! and the closing bracket. A *live* event is a new one that is pushed to subscribers, as opposed to a query's result.
-//! Its body is deflated once and *shared* by all receivers. The head depends on the subscription, so the text around
-//! the body goes into stored (uncompressed) blocks.
+//! and the closing bracket. The body of a live event is deflated once and *shared* by all receivers. The head depends
+//! on the subscription, so the text around the body goes into stored (uncompressed) blocks.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -28,7 +27,7 @@ use super::Violation;
 
 /// The most idle deflaters, and the most idle inflaters, that the pool keeps. This many connections can keep
 /// their context at once.
-const KEPT: usize = 32;
+const IDLE_MAX: usize = 32;
 
 /// The last four bytes of the empty stored block that ends each message. RFC 7692 leaves them out on the wire.
 const TAIL: [u8; 4] = [0x00, 0x00, 0xFF, 0xFF];
@@ -199,7 +198,7 @@ impl DeflatePool {
             let own_index = ticket.and_then(|_| idle.iter().rposition(|deflater| deflater.ticket == ticket));
             // Otherwise take the front deflater, if it has no owner or the pool is full. Failing that, create one.
             let may_take_front =
-                idle.len() == KEPT || idle.front().is_some_and(|first| first.ticket.is_none());
+                idle.len() == IDLE_MAX || idle.front().is_some_and(|first| first.ticket.is_none());
             own_index
                 .or(may_take_front.then_some(0))
                 .and_then(|index| idle.remove(index))
@@ -231,7 +230,7 @@ impl DeflatePool {
         let ticket = NonZeroU64::new(*last_ticket).filter(|_| keeps_context);
         deflater.ticket = ticket;
 
-        if idle.len() == KEPT {
+        if idle.len() == IDLE_MAX {
             idle.pop_front();
         }
         if keeps_context {
@@ -362,7 +361,7 @@ fn inflate_part(
 /// Returns a state to its pool, or drops it if the pool is full.
 fn put_back<T>(pool: &Mutex<Vec<T>>, state: T) {
     let mut pool = pool.lock();
-    if pool.len() < KEPT {
+    if pool.len() < IDLE_MAX {
         pool.push(state);
     }
 }

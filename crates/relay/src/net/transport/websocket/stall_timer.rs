@@ -14,8 +14,8 @@ const READ_MIN: usize = UNSENT_MAX as usize / 2;
 
 /// Measures how fast one peer reads, from the moment at which data began to wait for it.
 pub(super) struct StallTimer {
-    /// The stall timeout: the time in which the peer must read `READ_MIN` bytes.
-    stall: Duration,
+    /// The time in which the peer must read `READ_MIN` bytes.
+    stall_timeout: Duration,
     /// The start of the current period.
     since: Instant,
     /// The bytes that the peer has read in the current period.
@@ -23,9 +23,9 @@ pub(super) struct StallTimer {
 }
 
 impl StallTimer {
-    pub(super) fn new(stall: Duration) -> Self {
+    pub(super) fn new(stall_timeout: Duration) -> Self {
         Self {
-            stall,
+            stall_timeout,
             since: Instant::now(),
             read: 0,
         }
@@ -42,7 +42,7 @@ impl StallTimer {
 
     /// The time at which the peer is too slow, unless it reads more until then.
     pub(super) fn deadline(&self) -> Instant {
-        self.since + self.stall
+        self.since + self.stall_timeout
     }
 }
 
@@ -54,8 +54,8 @@ mod tests {
 
     #[test]
     fn relay_18_a_byte_now_and_then_does_not_extend_the_time_for_reading() {
-        let stall = Duration::from_secs(30);
-        let mut timer = StallTimer::new(stall);
+        let stall_timeout = Duration::from_secs(30);
+        let mut timer = StallTimer::new(stall_timeout);
         let (began, deadline) = (timer.since, timer.deadline());
         for second in 1..30 {
             timer.read(1, began + Duration::from_secs(second));
@@ -63,6 +63,6 @@ mod tests {
         assert_eq!(timer.deadline(), deadline);
         let later = began + Duration::from_secs(29);
         timer.read(READ_MIN - 29, later);
-        assert_eq!(timer.deadline(), later + stall);
+        assert_eq!(timer.deadline(), later + stall_timeout);
     }
 }

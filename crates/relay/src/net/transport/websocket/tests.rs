@@ -40,8 +40,8 @@ async fn connection(already: Vec<u8>) -> (WebSocketSource, WebSocketSink, TcpStr
                 keeps_context: true,
             },
         )),
-        stall: Duration::from_mins(1),
-        message: Duration::from_mins(1),
+        stall_timeout: Duration::from_mins(1),
+        message_timeout: Duration::from_mins(1),
         account: Budget::new(usize::MAX).open(),
     };
     let (source, sink) = split(

@@ -25,7 +25,7 @@ use crate::{
     node::Node,
     policy::{Policies, ReadPolicy, ReadRequest, ReadVerdict},
     protocol::Relay,
-    settings::{Fixed, Rules, Settings, tests::NOW},
+    settings::{FixedSettings, Rules, Settings, tests::NOW},
 };
 
 const USER: u64 = 1;
@@ -41,9 +41,9 @@ impl ReadPolicy for Slow {
 }
 
 fn connect(store: &Arc<MemoryStore>) -> Session {
-    let mut fixed = Fixed {
+    let mut fixed = FixedSettings {
         private_kinds: [kind::GIFT_WRAP].into_iter().collect(),
-        ..Fixed::default()
+        ..FixedSettings::default()
     };
     // A page then has one event, so a query can be interrupted.
     fixed.limits.outbound_bytes = 2;
@@ -157,7 +157,7 @@ impl History<'_> {
     fn end_wait(&self) {
         if let AuthWait::Until(end) = &mut self.session.lock().auth_wait {
             *end = Instant::now();
-            self.session.work.notify_one();
+            self.session.read_queued.notify_one();
         }
     }
 

@@ -8,7 +8,7 @@ use esker_nostr::Keys;
 use esker_testing::{random::Random, thorough::scaled};
 use flate2::{Decompress, FlushDecompress};
 
-use super::{Agreement, DeflatePool, Deflating, KEPT, SHARED_BYTES, Sent, TAIL};
+use super::{Agreement, DeflatePool, Deflating, IDLE_MAX, SHARED_BYTES, Sent, TAIL};
 use crate::net::transport::websocket::Violation;
 
 fn deflate(pool: &DeflatePool, parts: &[&[u8]]) -> Vec<u8> {
@@ -106,11 +106,11 @@ fn relay_12_a_final_block_may_end_a_message() {
 fn relay_12_the_pool_keeps_a_bounded_number_of_states() {
     let pool = DeflatePool::default();
     std::thread::scope(|scope| {
-        for _ in 0..KEPT * 2 {
+        for _ in 0..IDLE_MAX * 2 {
             scope.spawn(|| deflate(&pool, &[b"x"]));
         }
     });
-    assert!(pool.deflaters.lock().idle.len() <= KEPT);
+    assert!(pool.deflaters.lock().idle.len() <= IDLE_MAX);
 }
 
 const BROWSER: Agreement = Agreement {
@@ -218,7 +218,7 @@ fn relay_120_zlib_inflates_generated_messages_to_their_input() {
     for seed in 0..scaled(12, 400) {
         let mut random = Random::new(seed);
         let pool = Arc::new(DeflatePool::new(random.pick(&[0, 256]), seed % 2 == 0));
-        let mut clients: Vec<_> = (0..random.pick(&[1, 3, 2 * KEPT]))
+        let mut clients: Vec<_> = (0..random.pick(&[1, 3, 2 * IDLE_MAX]))
             .map(|_| Agreement {
                 window_bits: random.pick(&[8, 9, 11, 15, 15]),
                 keeps_context: random.below(4) > 0,
@@ -277,9 +277,9 @@ fn relay_120_a_burst_shares_its_context_until_others_need_it() {
         }
         client.get(&frame, false)
     };
-    assert!(after(&mut client, KEPT - 1) < alone - 100);
-    assert_eq!(after(&mut client, KEPT), alone);
-    assert_eq!(pool.deflaters.lock().idle.len(), KEPT);
+    assert!(after(&mut client, IDLE_MAX - 1) < alone - 100);
+    assert_eq!(after(&mut client, IDLE_MAX), alone);
+    assert_eq!(pool.deflaters.lock().idle.len(), IDLE_MAX);
 
     client.get(&event(2, &[], "", true), false);
     assert_eq!(

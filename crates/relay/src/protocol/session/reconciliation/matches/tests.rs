@@ -23,7 +23,7 @@ async fn add(store: &dyn EventStore, kind: u16, times: impl IntoIterator<Item = 
     items
 }
 
-/// Twelve runs of notes, seven in each second.
+/// Twelve segments of notes, seven in each second.
 async fn notes() -> (Arc<dyn EventStore>, Vec<Item>, TempDir) {
     let folder = TempDir::new().unwrap();
     let url = format!("sqlite:{}", folder.path().join("events.db").display());
@@ -133,7 +133,12 @@ async fn relay_11_a_crowded_second_has_runs_of_the_usual_size() {
     all.extend(add(&*store, 7, vec![600; 5_000]).await);
     assert_eq!(reconcile(&mut relay, &*store, &[]).await, [ids([]), ids(&all)]);
     let set = relay.set.unwrap();
-    assert_eq!((0..12).filter(|run| set.bounds(*run).0.time == 600).count(), 4);
+    assert_eq!(
+        (0..12)
+            .filter(|segment| set.bounds(*segment).0.time == 600)
+            .count(),
+        4
+    );
 }
 
 #[tokio::test]

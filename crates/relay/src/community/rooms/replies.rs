@@ -1,22 +1,13 @@
-//! Applies a room's rules to *answers*: the replies, reactions, zaps and reports that name an event of the
-//! room, but not the room itself (RELAY-117).
+//! Applies a room's rules to *replies*: the comments, reactions, zaps and reports that name an event of the room, their
+//! *parent*, but not the room itself (RELAY-117).
 //!
-//! A *room* is what NIP-29 calls a group, and an event names its room in an `h` tag. An answer has no such tag. It only
-//! names other events, its *parents*, and the store files it under their room. The room under which an event is filed
-//! is its *audience*, and `Audiences` is the store's interface for such lookups. In the code, "reply" means any answer.
+//! [`ReplyRules`] makes one of two checks:
 //!
-//! `AnswerRules` is the entry point. It makes one of two checks:
+//! - [`decide`] checks a reply as if it had named the room of its parents.
+//! - [`check_address`] keeps an addressable event from taking other people's public replies with it into a room.
 //!
-//! - `decide` checks an answer as if the answer had named the room of its parents.
-//! - `check_address` keeps an addressable event from taking other people's public answers with it into a room.
-//!
-//! An answer can arrive before its parent. If that parent may belong to a private room, the store *holds* the answer,
-//! so that only its author can read it. A room is *damaged*, and closed to everybody, if a stored change of it may be
-//! lost.
-//!
-//! A *node* is one of the relay's processes. `Rooms` is its copy of the rooms' state, which can lag behind the store. A
-//! lookup in the store therefore returns the offset of the change log that it has seen (`as_of`), and `Rooms::catch_up`
-//! brings the copy up to that offset.
+//! This node's [`Rooms`] can lag behind the store. A lookup in the store therefore returns the offset that it has seen,
+//! and [`Rooms::catch_up`] brings the rooms up to it.
 
 use std::{fmt, sync::Arc};
 
@@ -26,7 +17,7 @@ use esker_events_api::{
 };
 use esker_nostr::{Event, EventFields as _, EventId, Filter, kind};
 
-use super::{Flag, Request, Rooms, room_of};
+use super::{Flag, RoomRequest, Rooms, room_of};
 use crate::{
     counters::Refusal,
     node::{AdmissionError, Node},
@@ -35,27 +26,27 @@ use crate::{
     settings::{Operator, signers},
 };
 
-/// Returns `true` if an event may be an answer in a room, so that `decide` must check it. This does not read the store.
-pub(super) fn may_answer(node: &Node, event: &Event) -> bool {
+/// Returns `true` if [`decide`] must check an event. This does not read the store.
+pub(super) fn may_be_room_reply(node: &Node, event: &Event) -> bool {
     let rooms = node.part::<Rooms>();
     if kind::is_ephemeral(event.kind()) {
-        // An ephemeral event matters only if it may answer a private event. The messages of wallets and remote signers
-        // are encrypted, and exempt.
+        // An ephemeral event matters only if its parent may be private. The messages of wallets and remote signers are
+        // encrypted, and exempt.
         return !signers::is_message(event.kind())
             && rooms.has_private()
             && room_of(event).is_none()
             && parent_tags(event).next().is_some();
     }
 
-    // `has_records` is true once this node knows of a room. But another node may just have made the first room. So an
-    // answer is also checked if the store files events by room (`are_assigned`), and the answer's `k` or `K` tag gives
-    // its parent a kind that only rooms use (`names_room_kind`).
-    let may_have_rooms = rooms.has_records() || rooms.are_assigned() && held::names_room_kind(event);
+    // Another node may just have made the first room. So a reply is also checked if its `k` or `K` tag gives its parent
+    // a kind that only rooms use.
+    let may_have_rooms =
+        rooms.has_records() || rooms.has_assigned_audiences() && held::names_room_kind(event);
     may_have_rooms && audience::is_reply(event)
 }
 
-/// Accepts or refuses an event for which [`may_answer`] is true. `now` is the time at which a client has sent it, or
-/// `None` if it comes from another relay.
+/// Accepts or refuses an event for which [`may_be_room_reply`] is true. `now` is the time at which a client has sent
+/// it, or `None` if it comes from another relay.
 pub(super) async fn decide(node: &Node, event: &Event, now: Option<i64>) -> Result<(), AdmissionError> {
     let refuse = |reason: PrefixedReason| Err(AdmissionError::Refused(reason));
     let Some(audiences) = node.store.audiences() else {
@@ -71,48 +62,44 @@ pub(super) async fn decide(node: &Node, event: &Event, now: Option<i64>) -> Resu
         return Ok(());
     }
 
-    // Look up the parents.
-    let answered = Answered::by(audiences, event).await?;
+    let parents = Answered::by(audiences, event).await?;
     let rooms = node.part::<Rooms>();
-    // `answered.rooms` has the rooms of the parents. It is empty if they are public, missing or held.
-    let id = match &answered.rooms[..] {
+    // The parents have no room if they are public, missing or held.
+    let id = match &parents.rooms[..] {
         // A parent was deleted from a room, and the store does not know which room.
-        [] if answered.is_deleted => {
+        [] if parents.is_deleted => {
             return refuse(PrefixedReason::invalid("the event that this answers was deleted"));
         }
-        // The parent has a room's kind, but this node knows of no private room. Accept the answer, but catch up first:
-        // if another node has made a private room, the answer may have to be held (RELAY-154).
-        [] if !answered.is_held && held::names_room_kind(event) && !rooms.has_private() => {
-            return Ok(rooms.catch_up(node, answered.as_of).await?);
+        // The parent has a room's kind, but this node knows of no private room. Accept the reply, but catch up first:
+        // if another node has made a private room, the reply may have to be held (RELAY-154).
+        [] if !parents.is_held && held::names_room_kind(event) && !rooms.has_private() => {
+            return Ok(rooms.catch_up(node, parents.as_of).await?);
         }
-        // A client's answer may be held, because its parent is held, or is missing and has a room's kind.
-        [] if now.is_some() && (answered.is_held || answered.is_missing && held::names_room_kind(event)) => {
-            return Box::pin(check_hold_limit(node, event, answered.as_of)).await;
+        // A client's reply may be held, because its parent is held, or is missing and has a room's kind.
+        [] if now.is_some() && (parents.is_held || parents.is_missing && held::names_room_kind(event)) => {
+            return Box::pin(check_hold_limit(node, event, parents.as_of)).await;
         }
         [] => return Ok(()),
         [id] => id,
         _ => return refuse(PrefixedReason::invalid("an event can belong to only one group")),
     };
 
-    rooms.catch_up(node, answered.as_of).await?;
+    rooms.catch_up(node, parents.as_of).await?;
     let settings = node.settings();
-    // While rooms are switched off, the existing rooms accept no answers.
     if !settings.rules.has_rooms {
-        return rooms
-            .get(id)
-            .map_or(Ok(()), |_| refuse(PrefixedReason::blocked(Request::SWITCHED_OFF)));
+        return rooms.get(id).map_or(Ok(()), |_| {
+            refuse(PrefixedReason::blocked(RoomRequest::SWITCHED_OFF))
+        });
     }
 
-    // Apply the room's rules to a copy of the answer that is filed under the room. `None` and `false` say that it was
-    // not stored before, and did not precede its parent. `keeps_private` and `targets` matter only for events that
-    // change a room.
-    let request = Request {
+    // `keeps_private` and `evidence` matter only for events that change a room.
+    let request = RoomRequest {
         event: &event.with_audience(id, None, false),
         rooms: &|id| rooms.get(id),
-        is_operator: settings.is_admin(Operator::Key(event.pubkey())),
+        is_relay_admin: settings.is_admin(Operator::Key(event.pubkey())),
         keeps_private: true,
-        max_age: settings.rules.room_max_age_secs,
-        targets: &[],
+        max_age_secs: settings.rules.room_max_age_secs,
+        evidence: &[],
         now: now.unwrap_or(event.created_at()),
     };
     request.decide().map(drop).map_err(|reason| match rooms.get(id) {
@@ -131,8 +118,8 @@ fn parent_tags(event: &Event) -> impl Iterator<Item = (char, &str)> {
         .filter(|(name, _)| matches!(name, 'e' | 'E' | 'a' | 'A'))
 }
 
-/// Returns `true` if an ephemeral event answers a private or held event. An ephemeral event is not stored, so it
-/// inherits no room, and everybody would get it (RELAY-195).
+/// Returns `true` if an ephemeral event has a private or held parent. An ephemeral event is not stored, so it inherits
+/// no room, and everybody would get it (RELAY-195).
 async fn has_private_parent(node: &Node, store: &dyn Audiences, event: &Event) -> Result<bool, Error> {
     let mut ids = Vec::new();
     let mut filters = Vec::new();
@@ -148,7 +135,6 @@ async fn has_private_parent(node: &Node, store: &dyn Audiences, event: &Event) -
         filters.push(Filter::default().ids(ids.clone()));
     }
 
-    // Find the stored parents, whether public or in any room, and the former rooms of deleted parents.
     let (parents, as_of) = audience::read(store, filters, &Reach::ALL).await?;
     let removed = if ids.is_empty() {
         Vec::new()
@@ -164,14 +150,12 @@ async fn has_private_parent(node: &Node, store: &dyn Audiences, event: &Event) -
             .get(id)
             .is_none_or(|room| room.is(Flag::Private) || room.is_damaged)
     };
-    // `remembered` returns the room that a parent passes on to its answers.
     Ok(parents.iter().any(held::is_held)
         || parents.iter().filter_map(audience::remembered).any(is_private)
         || removed.iter().any(|(_, id)| is_private(id)))
 }
 
-/// Refuses an answer that would be held, if the limit on held answers is reached. Members of any room are exempt
-/// (RELAY-154).
+/// Refuses a reply that would be held, if too many are. Members of any room are exempt (RELAY-154).
 async fn check_hold_limit(node: &Node, event: &Event, as_of: i64) -> Result<(), AdmissionError> {
     let rooms = node.part::<Rooms>();
     rooms.catch_up(node, as_of).await?;
@@ -195,7 +179,7 @@ fn address_in_room(node: &Node, event: &Event) -> Option<Address> {
         .filter(|address| kind::is_addressable(address.kind))
 }
 
-/// Refuses a version of an addressable event that would move other people's public answers into a room.
+/// Refuses a version of an addressable event that would move other people's public replies into a room.
 ///
 /// For example, an article is public and has comments, and its author then posts a new version with an `h` tag. The
 /// comments name the article by its address, so they would follow it into the room.
@@ -204,17 +188,17 @@ async fn check_address(node: &Node, event: &Event, address: Address) -> Result<(
         return Ok(());
     };
 
-    // Read the public version at this address, if there is one, and a bounded sample of the public answers to it.
+    // Read the public version at this address, if there is one, and a bounded sample of the public replies to it.
     let named = address.to_string();
     let version = Filter::default().kinds([address.kind]).authors([address.pubkey]);
-    let answers = ['a', 'A'].map(|name| Filter::default().tag(name, [&*named]).limit(100));
-    let filters = answers
+    let replies = ['a', 'A'].map(|name| Filter::default().tag(name, [&*named]).limit(100));
+    let filters = replies
         .into_iter()
         .chain([version.tag('d', [address.identifier])]);
     let (found, _) = audience::read(audiences, filters.collect(), &Reach::PUBLIC).await?;
 
-    // `found` has only public events. Another author's answer is affected if a public version exists at the
-    // address, or if the answer is older than the new version.
+    // Another author's reply is affected if a public version exists at the address, or if the reply is older than the
+    // new version.
     let was_public = found
         .iter()
         .any(|other| Address::of(other).is_some_and(|own| own.to_string() == named));
@@ -233,17 +217,16 @@ async fn check_address(node: &Node, event: &Event, address: Address) -> Result<(
 
 /// The policy that applies these rules to events from clients and from mirrored relays.
 ///
-/// A policy is a check that runs before the write transaction. That suits answers, because most of them concern no
-/// room. The type `Answer` is a policy's result, and is unrelated to the answers in rooms.
-pub(crate) struct AnswerRules(pub(crate) Arc<Node>);
+/// A policy runs before the write turn. That suits replies, because most of them concern no room.
+pub(crate) struct ReplyRules(pub(crate) Arc<Node>);
 
-impl fmt::Debug for AnswerRules {
+impl fmt::Debug for ReplyRules {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("AnswerRules")
+        f.write_str("ReplyRules")
     }
 }
 
-impl Policy for AnswerRules {
+impl Policy for ReplyRules {
     fn stage(&self) -> Stage {
         Stage::AfterSignature
     }
@@ -253,7 +236,7 @@ impl Policy for AnswerRules {
         let address = offered
             .client
             .and_then(|_| address_in_room(&self.0, offered.event));
-        if address.is_none() && !may_answer(&self.0, offered.event) {
+        if address.is_none() && !may_be_room_reply(&self.0, offered.event) {
             return Answer::ACCEPT;
         }
 
