@@ -1,10 +1,7 @@
 //! The decision whether an incoming event is stored, and what it removes. Every engine decides in this order.
 //!
-//! An *engine* is a store's implementation, such as the one on SQLite. It answers the lookups of `decide` through
-//! `Facts`, inside the transaction of the insert, and then applies the `Effects`. An event's *owner* is the key that
-//! may delete it: its author, or the recipient of a gift wrap. Its *address* is the kind, author and `d` value that
-//! all versions of a replaceable or addressable event share. A request to *vanish* (NIP-62) removes all of an owner's
-//! events up to its time.
+//! [`decide`] makes its lookups through [`Facts`], inside the transaction of the insert. The engine then applies the
+//! [`Effects`].
 
 use esker_nostr::{Event, EventFields, PublicKey, kind};
 
@@ -35,13 +32,13 @@ pub struct Effects {
     /// request, which [`deletion::blocks`] tests (STORE-D02).
     pub deleted: Targets,
     /// The author of a vanish request and its `created_at`: all events that it [`vanish::removes`] are
-    /// removed (STORE-D07). An engine may remove their rows later, if every answer leaves them out at once.
+    /// removed (STORE-D07). An engine may remove their rows later, if every result leaves them out at once.
     pub vanished: Option<(PublicKey, i64)>,
 }
 
 impl Effects {
     /// Returns why storing `event` with these effects removes `stored`, or `None` if it stays.
-    pub fn remove(&self, event: &Event, stored: &Event, options: &Options) -> Option<Reason> {
+    pub fn removal_reason(&self, event: &Event, stored: &Event, options: &Options) -> Option<Reason> {
         let targets = &self.deleted;
         // A deletion request names the event by its id, or by its address if the event is not newer than the request.
         let named = targets.name(stored.id(), None)
@@ -76,8 +73,7 @@ pub fn decide<F: Facts>(
     if is_expired(event.expiration(), now) {
         return refuse(Rejection::Expired);
     }
-    // `holds` is true if this very event is already stored.
-    if facts.holds(event)? {
+    if facts.is_stored(event)? {
         return Ok(Decision::Refuse(Outcome::Duplicate));
     }
 
@@ -111,12 +107,11 @@ pub fn decide<F: Facts>(
         return Ok(Decision::Refuse(Outcome::Replaced));
     }
 
-    // True if the event is a request to vanish that applies to this relay.
-    let vanished = vanish::honours(event, &options.relay_urls);
+    let is_vanish_request = vanish::honours(event, &options.relay_urls);
     Ok(Decision::Keep(Effects {
         replaced,
         deleted: Targets::of(event),
-        vanished: vanished.then(|| (event.pubkey(), event.created_at())),
+        vanished: is_vanish_request.then(|| (event.pubkey(), event.created_at())),
     }))
 }
 
@@ -154,7 +149,7 @@ mod tests {
 
     impl Facts for FixedFacts {
         type Error = Infallible;
-        fn holds(&mut self, _: &Event) -> Result<bool, Infallible> {
+        fn is_stored(&mut self, _: &Event) -> Result<bool, Infallible> {
             Ok(self.holds)
         }
         fn vanished_at(&mut self, author: PublicKey) -> Result<Option<i64>, Infallible> {

@@ -10,8 +10,6 @@
 //! The cache is split into *shards* by key. Each shard has its own ring, and a hash table from keys to locations in
 //! it. A segment is a sequence of entries: a key, a length, and the value. Dropping a value only removes its
 //! location, and its bytes stay until the segment is reused.
-//!
-//! The owner can *set aside* part of the budget for memory that it uses outside the cache.
 
 mod admission;
 
@@ -29,38 +27,38 @@ use quick_cache::DefaultHashBuilder;
 use admission::AdmissionPolicy;
 
 /// The bytes of the budget for each shard. Every shard has its own lock.
-const SHARD: usize = 4 << 20;
+const SHARD_BYTES: usize = 4 << 20;
 const MOST_SHARDS: usize = 256;
 /// The size of a segment. A larger value is not kept.
-const SEGMENT: usize = 256 << 10;
-/// `set_aside` shrinks the shards at once only when a shard's part grows past a multiple of this many bytes.
-const SHRINK_STEP: usize = SEGMENT / 8;
+const SEGMENT_BYTES: usize = 256 << 10;
+/// `reserve` shrinks the shards at once only when a shard's part grows past a multiple of this many bytes.
+const SHRINK_STEP: usize = SEGMENT_BYTES / 8;
 /// Each read lets a value survive one reuse of its segment, up to this many. So one scan does not evict the
 /// popular values.
 const MOST_USES: u8 = 3;
 /// The bytes of the budget for each offered key that the admission policy remembers.
 const BYTES_PER_OFFER: usize = 1 << 10;
 /// The bytes before a value: its key and its length.
-const HEADER: usize = 8 + size_of::<usize>();
+const ENTRY_HEADER_BYTES: usize = 8 + size_of::<usize>();
 
 /// A cache of byte strings. The last bits of its keys must be random. Clones share the cache.
 #[derive(Clone)]
 pub struct Cache {
     shards: Arc<[RwLock<Shard>]>,
-    /// The bytes of its budget that each shard sets aside. All shards share this number.
-    aside: Arc<AtomicUsize>,
+    /// The bytes of each shard's budget that are reserved for memory outside the cache.
+    reserved: Arc<AtomicUsize>,
 }
 
 impl Cache {
     /// Creates a cache with a budget in bytes. It allocates memory as it fills.
     pub fn new(bytes: u64) -> Self {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-        let shards = (bytes / SHARD).clamp(1, MOST_SHARDS);
-        let aside = Arc::default();
-        let shard = |_| RwLock::new(Shard::new(bytes / shards, Arc::clone(&aside)));
+        let shards = (bytes / SHARD_BYTES).clamp(1, MOST_SHARDS);
+        let reserved = Arc::default();
+        let shard = |_| RwLock::new(Shard::new(bytes / shards, Arc::clone(&reserved)));
         Self {
             shards: (0..shards).map(shard).collect(),
-            aside,
+            reserved,
         }
     }
 
@@ -76,7 +74,7 @@ impl Cache {
         lock(self.shard(key)).keep(key, parts);
     }
 
-    /// Like [`keep`](Self::keep), for a value that a read did not find. The *admission policy* may decline it: a full
+    /// Like [`keep`](Self::keep), for a value that a read did not find. The admission policy may decline it: a full
     /// cache with a good hit rate admits a new key only when it is offered a second time.
     pub fn offer(&self, key: i64, parts: &[&[u8]]) {
         let mut shard = lock(self.shard(key));
@@ -92,11 +90,11 @@ impl Cache {
         !shard.is_full() || shard.admission.was_offered(key)
     }
 
-    /// Sets aside this many bytes of the budget, but at most half, for memory outside the cache. The number replaces
+    /// Reserves this many bytes of the budget, but at most half, for memory outside the cache. The number replaces
     /// that of an earlier call.
-    pub fn set_aside(&self, bytes: u64) {
+    pub fn reserve(&self, bytes: u64) {
         let share = usize::try_from(bytes).unwrap_or(usize::MAX) / self.shards.len();
-        let earlier = self.aside.swap(share, Relaxed);
+        let earlier = self.reserved.swap(share, Relaxed);
         // Small steps are left to the next new value, so that most calls take no lock.
         if share / SHRINK_STEP > earlier / SHRINK_STEP {
             self.shards.iter().for_each(|shard| lock(shard).shrink());
@@ -161,25 +159,25 @@ struct Shard {
     segment_bytes: usize,
     /// The limit for `bytes`: the shard's part of the budget, less the table of the admission policy.
     budget: usize,
-    aside: Arc<AtomicUsize>,
+    reserved: Arc<AtomicUsize>,
     /// Decides whether a full shard takes a missed value.
     admission: AdmissionPolicy,
 }
 
 impl Shard {
-    fn new(bytes: usize, aside: Arc<AtomicUsize>) -> Self {
+    fn new(bytes: usize, reserved: Arc<AtomicUsize>) -> Self {
         // Segment numbers have 16 bits, which limits the size of a shard.
-        let bytes = bytes.min(SEGMENT.saturating_mul(u16::MAX.into()));
+        let bytes = bytes.min(SEGMENT_BYTES.saturating_mul(u16::MAX.into()));
         // The admission policy takes one byte for each key that it remembers.
-        let offers = bytes.min(4 * SHARD) / BYTES_PER_OFFER;
+        let offers = bytes.min(4 * SHARD_BYTES) / BYTES_PER_OFFER;
         Self {
             locations: HashMap::default(),
             segments: VecDeque::new(),
             newest: 0,
             // A small shard gets smaller segments, so that one eviction drops only about an eighth of it.
-            segment_bytes: SEGMENT.min(bytes / 8),
+            segment_bytes: SEGMENT_BYTES.min(bytes / 8),
             budget: bytes - offers,
-            aside,
+            reserved,
             admission: AdmissionPolicy::new(offers),
         }
     }
@@ -201,7 +199,7 @@ impl Shard {
     fn keep(&mut self, key: i64, parts: &[&[u8]]) {
         let length: usize = parts.iter().map(|part| part.len()).sum();
         let size = self.segment_bytes;
-        let fits = |filled: usize| filled + HEADER + length <= size;
+        let fits = |filled: usize| filled + ENTRY_HEADER_BYTES + length <= size;
         if fits(0) && !self.segments.front().is_some_and(|newest| fits(newest.len())) {
             self.begin_segment();
         }
@@ -227,11 +225,11 @@ impl Shard {
         while self.bytes() > self.budget && self.take_oldest(false).is_some() {}
     }
 
-    /// The bytes that count against the budget: those set aside, the hash table, and the segments.
+    /// The bytes that count against the budget: the reserved ones, the hash table, and the segments.
     fn bytes(&self) -> usize {
         // The table has a power of two of buckets, each with an entry and one control byte.
         let table = self.locations.capacity().next_power_of_two() * (size_of::<(i64, ValueLocation)>() + 1);
-        self.aside.load(Relaxed).min(self.budget / 2) + table + self.segments.len() * self.segment_bytes
+        self.reserved.load(Relaxed).min(self.budget / 2) + table + self.segments.len() * self.segment_bytes
     }
 
     /// Returns `true` if another segment would exceed the budget.
@@ -263,7 +261,7 @@ impl Shard {
         let mut kept = 0;
         while start < segment.len() {
             let (key, value) = entry(&segment[start..]);
-            let end = start + HEADER + value.len();
+            let end = start + ENTRY_HEADER_BYTES + value.len();
             // The value may have been forgotten or replaced, so it is live only if its key still points to this
             // entry. The removed segment had the index `segments.len()`.
             if let Some(location) = self.locations.get_mut(&key)
@@ -343,7 +341,7 @@ mod tests {
     fn store_f17_a_cache_without_new_values_shrinks_too() {
         let cache = Cache::new(BYTES);
         misses(&cache, 0..9_000, 1_000);
-        cache.set_aside(BYTES / 2);
+        cache.reserve(BYTES / 2);
         assert_eq!(
             (0..9_000).filter_map(|key| cache.read(key, |_| Some(()))).count() / 1_000,
             1
@@ -353,9 +351,9 @@ mod tests {
     #[test]
     fn store_f17_the_cache_leaves_up_to_half_of_its_bytes_to_others() {
         let cache = Cache::new(BYTES);
-        for (round, aside, thousands) in [(0, 0, 3), (1, BYTES / 4, 2), (2, BYTES, 1), (3, 0, 3)] {
+        for (round, reserved, thousands) in [(0, 0, 3), (1, BYTES / 4, 2), (2, BYTES, 1), (3, 0, 3)] {
             let keys = round * 20_000..(round + 1) * 20_000;
-            cache.set_aside(aside);
+            cache.reserve(reserved);
             misses(&cache, keys.clone(), 1_000);
             assert_eq!(
                 keys.filter_map(|key| cache.read(key, |_| Some(()))).count() / 1_000,
@@ -378,7 +376,7 @@ mod tests {
     fn store_f17_the_cache_stays_within_its_bytes_when_the_sizes_change() {
         for bytes in [0, 100, 50_000, BYTES] {
             let cache = Cache::new(bytes);
-            for (round, length) in (0..).zip([350, 5_000, 16, 20_000, SEGMENT, 350]) {
+            for (round, length) in (0..).zip([350, 5_000, 16, 20_000, SEGMENT_BYTES, 350]) {
                 misses(&cache, round * 40_000..(round + 1) * 40_000, length);
                 let shard = lock(cache.shard(0));
                 let locations = shard.locations.capacity() * size_of::<(i64, ValueLocation)>();

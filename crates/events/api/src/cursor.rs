@@ -1,8 +1,6 @@
 //! The position at which a query continues: opaque to callers, and typed for the engines that write it.
 //!
-//! A query's result is read in pages, and each page returns a cursor for the next. An *engine* is an implementation of
-//! the store, such as the one on SQLite. An *offset* is a position in the store's change log, assigned in commit order.
-//! A filter is *open* while it can still return events.
+//! A query's result is read in pages, and each page returns a cursor for the next.
 
 use std::{any::Any, sync::Arc};
 

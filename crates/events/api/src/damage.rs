@@ -1,8 +1,7 @@
 //! Stored events whose bytes have changed. Readers skip and note them (STORE-K12).
 //!
-//! Each event is stored with a checksum, which readers compare with its JSON. A *handle*, one open instance of the
-//! store, remembers the damaged events by their *offsets* in the change log. They can then be listed and moved out of
-//! the store.
+//! Each event is stored with a checksum, which readers compare with its JSON. Each open instance of the store remembers
+//! the damaged events by their offsets. They can then be listed and set aside.
 
 use std::{
     collections::BTreeMap,

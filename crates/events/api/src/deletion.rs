@@ -1,8 +1,7 @@
 //! Which events a deletion request removes or blocks (NIP-09, kind 5).
 //!
 //! A deletion request *removes* the stored events that it names, and *blocks* those that arrive later, so that they are
-//! refused. An *address* is the kind, author and `d` value that all versions of a replaceable or addressable event
-//! share. An event's *owner* is its author, or the recipient of a gift wrap.
+//! refused.
 
 use esker_nostr::{Event, EventFields, EventId, PublicKey, kind};
 

@@ -1,13 +1,7 @@
 //! The facts about stored events that admission needs: duplicates, other versions, and requests to delete or
 //! vanish. An engine looks them up one by one, or fetches them once for a whole batch.
 //!
-//! *Admission* decides whether an incoming event is stored, and which stored events it removes. An *engine* is an
-//! implementation of the store. A *request* is a stored deletion request (kind 5) or request to vanish (kind 62), which
-//! keeps out the events that it covers. An event's *owner* is its author, or the recipient of a gift wrap. An *address*
-//! is the kind, author and `d` value that all versions of a replaceable or addressable event share.
-//!
-//! `Targets` are the ids and addresses that a deletion request names. `Effects` describe what storing an event removes.
-//! A `Position` is an event's `created_at` and id. A `FactsRequest` is a query to the store, and not a stored request.
+//! A stored deletion request (kind 5) or request to vanish (kind 62) keeps out the events that it covers.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -35,7 +29,7 @@ pub trait Facts {
     type Error;
 
     /// True if the event is stored.
-    fn holds(&mut self, event: &Event) -> Result<bool, Self::Error>;
+    fn is_stored(&mut self, event: &Event) -> Result<bool, Self::Error>;
 
     /// `created_at` of the newest stored vanish request of this author that is addressed to this relay (STORE-D07).
     fn vanished_at(&mut self, author: PublicKey) -> Result<Option<i64>, Self::Error>;
@@ -100,7 +94,7 @@ impl FactsRequest {
     }
 }
 
-/// The facts for one batch, from a single answer of the store. The effects of the batch's earlier events
+/// The facts for one batch, from a single read of the store. The effects of the batch's earlier events
 /// count for the later ones (STORE-W08).
 #[derive(Debug)]
 pub struct BatchFacts<'o> {
@@ -113,35 +107,22 @@ pub struct BatchFacts<'o> {
     /// `newest` checks that it is still in `stored`.
     requests: HashMap<PublicKey, Vec<(EventId, Targets)>>,
     /// The requests that are known only from their index rows.
-    unreadable: Vec<Unreadable>,
+    unreadable: Vec<UnreadableRequest>,
 }
 
 /// A request whose JSON cannot be used, for example because it is damaged (STORE-K13). Its index row still keeps events
-/// out. That row has only *index keys*, which are 64-bit digests of the author and the target. So the same digests are
-/// computed for an incoming event, and compared with the row's.
+/// out. That row has only [lookup keys](keys), so the same keys are computed for an incoming event, and compared with
+/// the row's.
 #[derive(Debug, Clone, Copy)]
-pub struct Unreadable {
-    /// The secret seed of the store's hash function, with which `target` was computed.
-    secret: Secret,
-    /// The index key of the request's author.
-    author: i64,
-    /// The index key of the id or address that it names, or `None` for a request to vanish.
-    target: Option<i64>,
+pub struct UnreadableRequest {
+    /// The secret with which `target` was computed.
+    pub secret: Secret,
+    /// The lookup key of the request's author.
+    pub author: i64,
+    /// The lookup key of the id or address that it names, or `None` for a request to vanish.
+    pub target: Option<i64>,
     /// The request's `created_at`.
-    time: i64,
-}
-
-impl Unreadable {
-    /// Takes the index keys of the request's author and of the event or address that it names, and its `created_at`. A
-    /// request to vanish has no target.
-    pub fn new(secret: Secret, author: i64, target: Option<i64>, time: i64) -> Self {
-        Self {
-            secret,
-            author,
-            target,
-            time,
-        }
-    }
+    pub time: i64,
 }
 
 impl<'o> BatchFacts<'o> {
@@ -162,7 +143,7 @@ impl<'o> BatchFacts<'o> {
 
     /// Adds the requests that are known only from their index rows, so that they keep events out too.
     #[must_use]
-    pub fn with_unreadable(self, unreadable: Vec<Unreadable>) -> Self {
+    pub fn with_unreadable(self, unreadable: Vec<UnreadableRequest>) -> Self {
         Self { unreadable, ..self }
     }
 
@@ -204,8 +185,7 @@ impl<'o> BatchFacts<'o> {
         }
     }
 
-    /// The known events that storing `event` removes, each with the reason. It gathers candidates from the effects, and
-    /// `Effects::remove` decides about each.
+    /// The known events that storing `event` removes, each with the reason.
     fn removed_by(&self, event: &Event, effects: &Effects) -> Vec<(Arc<Event>, Reason)> {
         let Effects {
             replaced,
@@ -228,7 +208,7 @@ impl<'o> BatchFacts<'o> {
 
         let stored = ids.iter().filter_map(|id| self.stored.get(id));
         let removed = stored.filter_map(|stored| {
-            let reason = effects.remove(event, stored, self.options)?;
+            let reason = effects.removal_reason(event, stored, self.options)?;
             Some((Arc::clone(stored), reason))
         });
         removed.collect()
@@ -243,7 +223,7 @@ impl<'o> BatchFacts<'o> {
     }
 
     /// Like `newest`, for the requests that are known only from their index rows.
-    fn newest_unreadable(&self, author: PublicKey, test: impl Fn(&Unreadable) -> bool) -> Option<i64> {
+    fn newest_unreadable(&self, author: PublicKey, test: impl Fn(&UnreadableRequest) -> bool) -> Option<i64> {
         let requests = self.unreadable.iter();
         let found = requests.filter(|request| request.author == keys::author(author) && test(request));
         found.map(|request| request.time).max()
@@ -253,7 +233,7 @@ impl<'o> BatchFacts<'o> {
 impl Facts for BatchFacts<'_> {
     type Error = Infallible;
 
-    fn holds(&mut self, event: &Event) -> Result<bool, Infallible> {
+    fn is_stored(&mut self, event: &Event) -> Result<bool, Infallible> {
         Ok(self.stored.contains_key(&event.id()))
     }
 
@@ -269,7 +249,7 @@ impl Facts for BatchFacts<'_> {
         id: EventId,
         address: Option<&Address>,
     ) -> Result<Option<i64>, Infallible> {
-        let unreadable = self.newest_unreadable(author, |Unreadable { secret, target, .. }| {
+        let unreadable = self.newest_unreadable(author, |UnreadableRequest { secret, target, .. }| {
             *target == Some(secret.deleted_id(id))
                 || address.is_some_and(|address| *target == Some(secret.deleted_address(address)))
         });
@@ -310,7 +290,8 @@ mod tests {
             self.round_trips += 1;
             for (event, decision, known) in batch {
                 if let Decision::Keep(effects) = decision {
-                    let removed = |stored: &mut Arc<Event>| effects.remove(&event, stored, options).is_some();
+                    let removed =
+                        |stored: &mut Arc<Event>| effects.removal_reason(&event, stored, options).is_some();
                     let removed: Vec<_> = self.stored.extract_if(.., removed).collect();
                     let is_known =
                         |removed: &Arc<Event>| known.iter().any(|(known, _)| known.id() == removed.id());

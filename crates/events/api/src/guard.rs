@@ -1,10 +1,7 @@
 //! Queries for a reader from whom a rule outside the store, such as membership of a room, hides events
 //! (STORE-F18). Pages are read from the store and then filtered by a [`Guard`].
 //!
-//! A *room* is a NIP-29 group. An event's *audience* is the room that it belongs to, and an event without one is
-//! *public*. The *stored form* of an event is its JSON together with its audience. A filter's *reach* says where the
-//! store must look: among the public events, and in which rooms. An *offset* is a position in the change log. A guard
-//! must know the changes up to a page's offset (`as_of`) before it judges that page.
+//! A guard must know the changes up to a page's offset ([`Page::as_of`]) before it judges that page.
 
 mod split_reader;
 mod view;
@@ -100,8 +97,7 @@ pub(crate) async fn read(
     with_public: bool,
 ) -> Result<Page, Error> {
     let began = Instant::now();
-    // The reader's progress, which becomes the cursor of the next page. `own.after` is the last event that was judged,
-    // and `own.is_open(index)` tells whether a filter can still return events.
+    // The reader's progress, which becomes the cursor of the next page. `own.after` is the last event that was judged.
     let mut own = Progress::of(&query)?;
 
     // The first page asks for no more than the limits, because most results have no hidden event. A later page asks for

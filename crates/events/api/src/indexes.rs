@@ -4,10 +4,6 @@
 //! adds further rows to it: for the tags with one long name, such as `title`, or for each tag together with its
 //! author. [`Indexes`] is what an app asks for, and [`IndexStates`] is what the store has.
 //!
-//! A row's *key* is a 64-bit hash of its tag. The hash is keyed with the store's random `Secret`, so that nobody can
-//! construct collisions. An event's *offset* is its position in the store's change log, so newer events have higher
-//! offsets.
-//!
 //! A new index covers new events at once. A *backfill* then adds the rows of the older events, from the newest to
 //! the oldest. Its *backfill offset* is the newest offset whose event it has yet to index, or 0 once it is complete.
 //!

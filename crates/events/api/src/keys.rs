@@ -3,14 +3,9 @@
 //! - A *lookup key* is an `i64` that is made from an id, an author, a tag or an address. Different values may share
 //!   one, so an engine compares each candidate with the event itself (STORE-F06). The lookup keys of tags and addresses
 //!   are hashes, which are seeded with the store's random `Secret`. In this file, a plain "key" is a lookup key.
-//! - A *sort key* (`Key`) orders the events within an index.
+//! - A *sort key* ([`Key`]) orders the events within an index.
 //!
-//! An event's *audience* is the room (NIP-29 group) that it belongs to. Such an event is indexed under a time that is
-//! shifted below all others, so each index has two *halves*: the events of rooms, and the rest.
-//!
-//! A `Position` is an event's `created_at` and whole id, which give its exact place in a result. An *address* is the
-//! kind, author and `d` tag under which a newer event replaces an older one. A *long* tag name is one that is not a
-//! single letter.
+//! A *long* tag name is one that is not a single letter.
 
 use std::hash::Hasher;
 

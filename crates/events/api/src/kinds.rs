@@ -1,8 +1,7 @@
 //! The statistics that a store keeps for each kind (STORE-K01).
 //!
-//! A store has three counters, or *figures*, for each kind, always in this order: the number of events, their bytes,
-//! and the number of events that belong to a room (NIP-29 group). A write collects its changes to them in a
-//! `KindChanges`. The store's check uses the same type for the differences that it finds.
+//! A write collects its changes to them in a [`KindChanges`]. The store's check uses the same type for the differences
+//! that it finds.
 
 use std::collections::BTreeMap;
 

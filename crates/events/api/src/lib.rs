@@ -3,6 +3,8 @@
 //! The contract of the event store: a trait, its values, and the rules that are decisions rather than storage. It has
 //! no driver and no runtime. Engines call these rules and never repeat them.
 //!
+//! An *engine* is an implementation of [`EventStore`]: in memory, on SQLite or on PostgreSQL.
+//!
 //! Rule ids (`STORE-…`) refer to `docs/contracts/event-store.md`.
 //!
 //! # Code map
@@ -12,11 +14,13 @@
 //!   `turn.rs` is an engine's part of a write turn.
 //! - Reading: `query.rs` and `cursor.rs` have paged queries, `pager.rs` their loop, `selection.rs` the stored events of a
 //!   subscription, and `outline.rs` index-only results. `guard.rs` wraps a store and hides events.
-//! - `audience.rs`: the rooms of events, and the two halves of the indexes.
+//! - `audience.rs`: the rooms of events, and the two halves of the indexes. A *child* inherits the room of a *parent*, the
+//!   event to which it replies or reacts.
+//! - `keys.rs` has the keys of index rows, and `indexes.rs` the optional indexes.
 //! - Caching: `cache.rs` packs values into a fixed amount of memory, `cache/admission.rs` chooses them, and
 //!   `recent.rs` caches events.
 //! - The change log: `log.rs` has its positions, `tail.rs` follows it, and `skip_scan.rs` skips ahead.
-//! - `reconciliation.rs` and `sums.rs`: the comparison with another store.
+//! - `reconciliation.rs` and `sums.rs`: the comparison with another store, by the sums of ids of *spans* of events.
 //! - `search/`: the search grammar, the tokenizer, and the searchable text of each kind.
 //! - `quarantine.rs`: removed events that can be restored. `versions.rs`: the replaced ones among them.
 //! - `check.rs` verifies a store's derived data against its events. `damage.rs` notices changed bytes.

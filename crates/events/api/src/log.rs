@@ -1,14 +1,10 @@
 //! Reading the change log: every change since a position, in order (STORE-L01 to L03).
 //!
-//! The *change log* lists a store's accepted events and removals in commit order, and an *offset* numbers each change.
-//! An accepted event stays in the log while it is stored, but a removal only for a limited time. A *consumer* is a
-//! reader that saves its position in the store under a name.
-//!
 //! A store can lose changes that readers have seen. Readers notice that in one of two ways:
 //!
-//! - The *epoch* identifies a log. A backup gets a new one, so the original's positions are not valid in it.
+//! - A backup gets a new [epoch](LogPosition::epoch), so the original's positions are not valid in it.
 //! - A database fail-over, or a restore of a plain file copy, keeps the epoch but can lose the newest commits. The
-//!   offsets then *jump* far ahead, so that none is used twice. The last offset before the jump is the *fork*. A reader
+//!   offsets then jump far ahead, so that none is used twice. The last offset before the jump is the *fork*. A reader
 //!   whose position is among the lost commits goes back to the fork.
 
 use std::{fmt, str::FromStr};
@@ -177,6 +173,9 @@ pub enum Gap {
 }
 
 /// The change log of a store (STORE-L01 to L03).
+///
+/// An accepted event stays in the log while it is stored, but a removal only for a limited time. A *consumer* is a
+/// reader that saves its position in the store under a name.
 pub trait ChangeLog: Send + Sync {
     /// Reads the change log after a position, or from its start (STORE-L02). Only the event and byte limits apply.
     fn changes(
@@ -232,8 +231,8 @@ pub trait ChangeLog: Send + Sync {
     /// Removes a consumer and returns whether it existed.
     fn forget(&self, consumer: String) -> BoxFuture<'_, Result<bool, Error>>;
 
-    /// Resolves when the change at this offset is durable (STORE-L08). Queries and observers (callbacks for commits)
-    /// see a change before that, so wait for this before you save an offset that they have reported.
+    /// Resolves when the change at this offset is durable (STORE-L08). Queries and observers see a change before that,
+    /// so wait for this before you save an offset that they have reported.
     fn flushed(&self, offset: i64) -> BoxFuture<'_, Result<(), Error>>;
 
     /// Tells the store of a position that a reader has saved elsewhere, such as in a search index. If the log ends

@@ -2,9 +2,6 @@
 //!
 //! Such a result is an *outline*. A store can usually compute it from its indexes, without reading the events. It is
 //! read in parts, as a query is read in pages.
-//!
-//! An event's *offset* is its sequence number in the store's change log. Its *position* is its sort key in results:
-//! its time and id. A *reconciliation* (NIP-77) compares two stores by the positions of their events.
 
 use esker_nostr::{Canonical, DistinctAuthors, EventFields as _, Filter, negentropy::Item};
 
@@ -72,7 +69,7 @@ impl Outline {
         }
     }
 
-    /// Builds the result from a page of whole events, for queries that no index can answer alone.
+    /// Builds the result from a page of whole events, for queries that no index can serve alone.
     pub async fn of_page(
         store: &(impl EventStore + ?Sized),
         query: Query,

@@ -1,8 +1,5 @@
 //! The machine-readable prefix of the reason for a refusal (NIP-01), such as `rate-limited` in
 //! `rate-limited: slow down`.
-//!
-//! Code that accepts or refuses events, such as a relay's policies and plugins, gives its reason as text. Callers parse
-//! the prefix to decide how to react.
 
 /// The prefixes that Esker acts on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,8 +6,7 @@
 //! events too.
 //!
 //! The trait also covers two other maintenance tasks: moving damaged events out of the store, and carrying over the
-//! requests to vanish that another store has *honoured*, that is, applied because they named its relay. An *offset* is
-//! a position in the store's change log.
+//! requests to vanish that another store has [honoured](crate::vanish::honours).
 
 use std::sync::Arc;
 
@@ -63,8 +62,7 @@ pub trait Quarantine: Send + Sync {
     /// Returns the events with these ids or addresses.
     fn find(&self, targets: Targets) -> BoxFuture<'_, Result<Vec<Held>, Error>>;
 
-    /// Returns `true` if the quarantine has an event of this owner whose `created_at` is at most `until`. An event's
-    /// *owner* is the key that may delete it: its author, or the recipient of a gift wrap.
+    /// Returns `true` if the quarantine has an event of this [owner](Event::owner) whose `created_at` is at most `until`.
     fn has_events_of(&self, owner: PublicKey, until: i64) -> BoxFuture<'_, Result<bool, Error>>;
 
     /// Makes this handle keep the old versions that a rule selects, for as long as the caller holds the rule (STORE-Q06).
@@ -134,8 +132,7 @@ pub struct Held {
     pub id: EventId,
     /// Its canonical JSON.
     pub json: Bytes,
-    /// The *stored form*: the canonical JSON together with the event's *audience*, if it has one. The audience is the
-    /// room (NIP-29 group) that the event belongs to.
+    /// The canonical JSON together with the event's audience, if it has one.
     stored: Bytes,
 }
 

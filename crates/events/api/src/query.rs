@@ -1,7 +1,4 @@
 //! Queries, the order of their results, and the pages in which these are read.
-//!
-//! An *offset* is the position of an event in the store's change log, assigned in commit order. *Observers* are
-//! callbacks that receive each commit's changes.
 
 use std::{sync::Arc, time::Duration};
 

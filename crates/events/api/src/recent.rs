@@ -1,13 +1,11 @@
 //! The event cache, which keeps the JSON of the events that this process has recently read or written.
 //!
-//! An event never changes, but it may be removed, and the cache does not notice that by itself. So an *engine* (an
-//! implementation of the event store) either confirms in its database that an event exists before it asks the cache, or
-//! [forgets](Recent::forget) each removed event.
+//! An event never changes, but it may be removed, and the cache does not notice that by itself. So an engine either
+//! confirms in its database that an event exists before it asks the cache, or [forgets](Recent::forget) each removed
+//! event.
 //!
-//! A `Key` identifies an event in the engine's indexes by its time, its `id_order` (derived from the first 64 bits of
-//! the id) and its `seq` (its offset in the change log). The underlying `Cache` maps a *cache key*, which is an `i64`,
-//! to bytes. An event's cache key is its `id_order` without the sign bit, and its entry is a `Header` followed by its
-//! JSON.
+//! An event's key in the underlying [`Cache`] is its [`Key::id_order`] without the sign bit, and its entry is a `Header`
+//! followed by its JSON.
 
 use bytes::Bytes;
 use esker_nostr::{Canonical, EventFields, EventId};

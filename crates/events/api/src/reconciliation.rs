@@ -1,15 +1,10 @@
 //! Reconciliation of all events with another store (NIP-77).
 //!
 //! Two stores exchange messages with fingerprints of ranges of events, until they know which events differ. A *step*
-//! answers one message, and `Reconcile` describes it. Storage engines use its methods to build the step's `Set`: this
-//! store's events as *items*, each a time and an id.
+//! answers one message, and [`Reconcile`] describes it. Engines use its methods to build the step's [`Set`].
 //!
-//! A fingerprint is derived from the *sum* of the ids in its range. To avoid reading every event, a store keeps a sum
-//! for each *run* of about 750 consecutive events. A set begins with those sums, and *loads* the items of a run only
-//! when an answer needs them.
-//!
-//! Each run has a second sum for its *private* events: direct messages and gift wraps, the kinds in `PRIVATE`. A step
-//! that leaves out both kinds subtracts that sum.
+//! A set begins with the stored [sums](crate::sums), and loads the items of a span only when the next message needs them.
+//! A step that leaves out both [`PRIVATE`] kinds subtracts each span's private sum.
 
 use esker_nostr::{
     Filter, Reader, SortedList,
@@ -18,7 +13,7 @@ use esker_nostr::{
 
 use crate::{
     Error, EventStore,
-    sums::{PRIVATE, RunEvents, RunSum},
+    sums::{PRIVATE, SpanEvents, SpanSum},
 };
 
 /// A step of a reconciliation that covers all events, or those of a range of time (STORE-N02).
@@ -52,24 +47,24 @@ impl Reconcile {
         (*filter == range).then_some((filter.since, filter.until))
     }
 
-    /// True if the step includes any [`PRIVATE`] kind. Otherwise each run's private sum is subtracted.
+    /// True if the step includes any [`PRIVATE`] kind. Otherwise each span's private sum is subtracted.
     fn has_private(&self) -> bool {
         !PRIVATE.iter().all(|kind| self.without.contains(kind))
     }
 
-    /// The sum of a run, without its private events if this step leaves out all private kinds.
-    pub fn sum(&self, run: &RunSum) -> Sum {
+    /// The sum of a span, without its private events if this step leaves out all private kinds.
+    pub fn sum(&self, span: &SpanSum) -> Sum {
         if self.has_private() {
-            run.all
+            span.all
         } else {
-            run.all - run.private
+            span.all - span.private
         }
     }
 
-    /// The items of a run, for the same events that `sum` covers.
-    pub fn items(&self, run: RunEvents) -> Vec<Item> {
-        let mut items = run.all;
-        let mut private = run.private;
+    /// The items of a span, for the same events that `sum` covers.
+    pub fn items(&self, span: SpanEvents) -> Vec<Item> {
+        let mut items = span.all;
+        let mut private = span.private;
         if !self.has_private() {
             private.sort_unstable();
             items.retain(|item| private.binary_search(item).is_err());
@@ -83,7 +78,7 @@ impl Reconcile {
         self.has_private() || !PRIVATE.contains(&kind)
     }
 
-    /// Computes this store's next message from `set`, or returns the runs that must be loaded first.
+    /// Computes this store's next message from `set`, or returns the spans that must be loaded first.
     pub fn step(&self, set: &Set) -> Result<Step, NegentropyError> {
         match &self.message {
             None => Ok(set.begin(self.max)),
@@ -91,7 +86,7 @@ impl Reconcile {
         }
     }
 
-    /// The answer of a store that keeps no sums: it reads the *position*, the time and id, of every event.
+    /// The answer of a store that keeps no sums: it reads the position of every event.
     pub(crate) async fn with_all_positions(
         &self,
         store: &(impl EventStore + ?Sized),

@@ -2,9 +2,6 @@
 //!
 //! Clients page with `until`, which counts in seconds. If a limit cut a second in two, they could miss its
 //! other events. So the result of a single filter continues past its limit to the end of that second.
-//!
-//! An *offset* is a position in the store's change log. All store queries of one selection read as of the same offset
-//! (`as_of`), so they see no event that is stored in between.
 
 use std::iter::zip;
 

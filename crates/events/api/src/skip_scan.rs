@@ -4,10 +4,9 @@
 //! next match is known. Whether that is faster than reading the log is unknown beforehand. So the reader alternates
 //! between both, a page each, and never needs more than twice the pages of the better way.
 //!
-//! An *offset* is a position in the store's change log, and an *outline* is a query's result as offsets, without the
-//! events' text. `LogTail` drives the scan: it calls `next` first, and if that returns `None`, it reads a page of the
+//! [`LogTail`](crate::LogTail) drives the scan: it calls `next` first, and if that returns `None`, it reads a page of the
 //! log and passes it to `pick`. Once the outline is complete, `next` fetches the matches directly by their offsets.
-//! An outline is read from the store's indexes, in *parts* that each count as one page.
+//! Each part of an outline counts as one page.
 
 use std::mem;
 

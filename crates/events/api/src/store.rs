@@ -1,9 +1,4 @@
 //! The trait of all event stores, with its options, errors and figures.
-//!
-//! An *engine* is an implementation of the trait: on SQLite, on PostgreSQL or in memory. The *change log* lists the
-//! accepted events and the removals in commit order. The *sweep* is the periodic call of `delete_expired`. A *hidden*
-//! event is stored but left out of results, such as an expired one before the sweep. A *reconciliation* (NIP-77)
-//! compares the events of two stores by fingerprints. Rule ids (`STORE-…`) refer to `docs/contracts/event-store.md`.
 
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
@@ -116,6 +111,8 @@ impl Error {
 /// Dropping a future does not cancel the call: it runs to completion, and only its result is lost. The exceptions
 /// are calls that remove many events. These may work in slices, with other writes in between, and then stop after
 /// the current slice.
+///
+/// A *hidden* event is stored but left out of results, such as an expired one that has not been removed yet.
 ///
 /// A wrapper must forward every required method. The provided methods are built on those, and an engine overrides
 /// them only to be faster.

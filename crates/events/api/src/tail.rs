@@ -1,8 +1,7 @@
 //! Follows the change log: reads it page by page, and waits at its end.
 //!
-//! The *change log* lists a store's accepted events and removals in commit order. It keeps removals only for a limited
-//! time, and a database fail-over can lose its newest commits. Either leaves a *gap* for a reader, which `LogTail`
-//! bridges if it can.
+//! The log keeps removals only for a limited time, and a database fail-over can lose its newest commits. Either leaves a
+//! [`Gap`] for a reader, which [`LogTail`] bridges if it can.
 
 use std::{
     ops::Deref,
@@ -137,7 +136,6 @@ impl<S: Deref<Target = dyn EventStore>> LogTail<S> {
         let Some(position) = self.position else {
             return Ok(Tailed::Broken(gap));
         };
-        // If the reader has seen commits that were lost, the fork is the last position that has survived.
         if let Some(fork) = log.fork(position).await? {
             self.position = Some(fork);
             return Ok(Tailed::WentBack);

@@ -1,11 +1,9 @@
 //! An engine's part of a write turn (STORE-T01 to T03).
 //!
-//! A *write turn* is a transaction in which a caller reads, decides and writes, while other writers wait.
 //! `esker_events::Turn` joins this part with the coordination store's, so that events and jobs commit together.
 //!
-//! The *coordination store* holds the job queues and streams, in the same database. It owns the turn's transaction, and
-//! *lends* it to the event store's engine for each call, as the parameter `held`. The transaction's type is erased,
-//! because it differs between databases. An *engine* is an event store's backend for one kind of database.
+//! The coordination store owns the turn's transaction, and [lends](Lent) it to the event store's engine for each call.
+//! The transaction's type is erased, because it differs between databases.
 
 use std::{any::Any, sync::Arc};
 
@@ -43,7 +41,7 @@ pub trait EngineTurn: Send {
     /// Gives the turn the time limits of an application's own transaction (CT-05), instead of those of Esker's.
     fn hold_longer(&mut self, _held: Lent<'_>) {}
 
-    /// Passes the turn's changes to the store's observers (its callbacks for changes). Call it after the commit.
+    /// Passes the turn's changes to the store's observers. Call it after the commit.
     fn committed(&mut self) -> BoxFuture<'_, ()>;
 }
 

@@ -1,12 +1,10 @@
 //! Files events under their rooms in the in-memory store (STORE-A01 to A04). This store has no indexes, so each lookup
 //! scans all rows.
 //!
-//! An event's *audience* is the room (NIP-29 group) that it names, or that it inherits from its *parent*: an event that
-//! it *answers* with a reply, reaction, zap or report. An event without an audience is *public*. A stored event can get
-//! its audience later, for example when its parent arrives. It is then *moved*: removed, and stored again with the
-//! audience, under a new offset in the change log.
+//! A stored event can get its audience later, for example when its parent arrives. It is then moved: removed, and stored
+//! again with the audience, under a new offset in the change log.
 //!
-//! `Assignment`, which all stores share, makes the decisions. This file supplies the stored events that it asks for,
+//! [`Assignment`], which all stores share, makes the decisions. This file supplies the stored events that it asks for,
 //! and carries out the moves.
 
 use std::sync::Arc;
@@ -27,11 +25,12 @@ impl MemoryStore {
     /// Returns the events of `batch` with their audiences, for the caller to insert.
     ///
     /// It also moves the stored events that get an audience, and appends those moves to `changes`. These are the events
-    /// that `lacking` names as still lacking their audience, and the stored answers to them or to the batch.
+    /// that `lacking` names as still lacking their audience, and their stored children and those of the batch.
     pub(crate) fn assign_in(
         &self,
         rows: &mut Rows,
-        (batch, lacking): (Vec<Arc<Event>>, &PendingMoves),
+        batch: Vec<Arc<Event>>,
+        lacking: &PendingMoves,
         changes: &mut Vec<Change>,
     ) -> Vec<Arc<Event>> {
         // The store assigns no audiences until `assign` is called, or a batch has an event that already carries a room.
@@ -41,7 +40,7 @@ impl MemoryStore {
             return batch;
         }
 
-        // The targets are the events that the batch answers or deletes. A removed target still passes on its room.
+        // The targets are the parents of the batch, and the events that it deletes. A removed target still passes on its room.
         let mut assignment = Assignment::new(&batch, lacking);
         let targets = assignment.targets();
         let all = rows.all();
@@ -53,16 +52,15 @@ impl MemoryStore {
         // been removed.
         assignment.add_removed_public_targets(rows.removed_in_public(&missing));
 
-        // `stored_where` returns the stored events that pass a test, with their offsets.
         let stored_where =
             |test: &dyn Fn(&Event) -> bool| all.iter().filter(|(_, event)| test(event)).cloned().collect();
         assignment.plan_moves(stored_where(&|event| lacking.ids().contains(&event.id())));
 
-        // An answer names its parent in a tag. Each pass finds the events with such tags, and so follows the answers
-        // one level deeper, until no tags are left.
-        while let tags @ [_, ..] = &assignment.next_answer_tags()[..] {
-            let is_answer_tag = &|name, value: &str| tags.iter().any(|tag| (tag.0, &*tag.1) == (name, value));
-            assignment.plan_moves(stored_where(&|event| event.any_tag(&mut &is_answer_tag)));
+        // A child names its parent in a tag. Each round finds the events with such tags, and so goes one level deeper,
+        // until no tags are left.
+        while let tags @ [_, ..] = &assignment.next_child_tags()[..] {
+            let is_child_tag = &|name, value: &str| tags.iter().any(|tag| (tag.0, &*tag.1) == (name, value));
+            assignment.plan_moves(stored_where(&|event| event.any_tag(&mut &is_child_tag)));
         }
 
         let (moved, batch) = assignment.finish();
@@ -77,31 +75,31 @@ impl MemoryStore {
 }
 
 impl Audiences for MemoryStore {
-    /// Turns the assignment of audiences on, and moves the events in `lacking` and their answers.
+    /// Turns the assignment of audiences on, and moves the events in `lacking` and their children.
     fn assign(&self, lacking: PendingMoves) -> BoxFuture<'_, Result<(), Error>> {
         self.write(move |rows, changes| {
             rows.has_audiences = true;
-            self.assign_in(rows, (Vec::new(), &lacking), changes);
+            self.assign_in(rows, Vec::new(), &lacking, changes);
         })
     }
 
     fn are_assigned(&self) -> BoxFuture<'_, Result<bool, Error>> {
-        done(self.read(|rows| rows.has_audiences))
+        done(self.with_rows(|rows| rows.has_audiences))
     }
 
     /// Returns the former room of each of these events that was removed from one.
     fn of_removed(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<(EventId, String)>, Error>> {
-        done(self.read(|rows| rows.rooms_of_removed(&ids)))
+        done(self.with_rows(|rows| rows.rooms_of_removed(&ids)))
     }
 
     /// Returns those of the ids whose events were public when they were removed.
     fn removed_in_public(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<EventId>, Error>> {
-        done(self.read(|rows| rows.removed_in_public(&ids)))
+        done(self.with_rows(|rows| rows.removed_in_public(&ids)))
     }
 
     /// Reads a page of a query. `reach` says for each filter which audiences it covers.
     fn page_within(&self, query: Query, reach: Reaches) -> BoxFuture<'_, Result<Page, Error>> {
-        done(self.read(|rows| self.page_of(rows, query, &reach)).flatten())
+        done(self.with_rows(|rows| self.page_of(rows, query, &reach)).flatten())
     }
 
     fn tidy(&self) -> BoxFuture<'_, Result<(), Error>> {

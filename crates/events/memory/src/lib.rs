@@ -22,6 +22,7 @@
 //! ```
 
 mod audiences;
+mod log;
 mod quarantine;
 mod rows;
 mod store;

@@ -1,14 +1,7 @@
 //! The quarantine, as a list that every call scans.
 //!
-//! The quarantine keeps events that were taken out of the store, such as those of a banned author, until they are
-//! restored or deleted. A *case* is the number of a group of events that were removed together. Each event also has a
-//! *cursor*, an increasing number by which a case is read in pages.
-//!
-//! A *request* is an event that removes others: a deletion request (NIP-09), or a request to *vanish* (NIP-62), which
-//! removes its author's events. `quarantine::takes` is false for requests. They stay in the store, which would
+//! Deletion requests and requests to vanish never enter it (`quarantine::takes`). They stay in the store, which would
 //! otherwise accept the events that they block.
-//!
-//! `rows` is the store's data, with the quarantine in `rows.cases`. `done` wraps a result in a ready future.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
@@ -26,7 +19,7 @@ use crate::store::{MemoryStore, done};
 /// The events in the quarantine with their cases, by cursor.
 #[derive(Clone, Default)]
 pub(crate) struct Cases {
-    /// The case and the event at each cursor.
+    /// The case and the event at each cursor, an increasing number by which a case is read in pages.
     held: BTreeMap<i64, (i64, Arc<Event>)>,
     last_cursor: i64,
 }
@@ -68,12 +61,11 @@ impl Cases {
     }
 
     /// Drops the events that a newly stored request to delete or vanish covers (STORE-Q03). A newer version of a
-    /// replaceable event drops nothing. `effects.remove` returns the reason for which `request` removes an event, if
-    /// it does.
+    /// replaceable event drops nothing.
     pub(crate) fn withdraw(&mut self, request: &Event, effects: &Effects, options: &Options) {
         let is_withdrawn = |held: &Event| {
             effects
-                .remove(request, held, options)
+                .removal_reason(request, held, options)
                 .is_some_and(|reason| reason != Reason::Replaced)
         };
         self.held.retain(|_, (_, held)| !is_withdrawn(held));
@@ -134,7 +126,7 @@ impl Quarantine for MemoryStore {
     }
 
     fn cases(&self) -> BoxFuture<'_, Result<Vec<Case>, Error>> {
-        done(self.read(|rows| {
+        done(self.with_rows(|rows| {
             let mut sizes = BTreeMap::new();
             for (case, _) in rows
                 .cases
@@ -155,7 +147,7 @@ impl Quarantine for MemoryStore {
     fn expired(&self, until: i64, limit: u16) -> BoxFuture<'_, Result<Vec<EventId>, Error>> {
         let is_expired =
             |event: &&Event| event.expiration().is_some_and(|at| at <= until) && quarantine::takes(*event);
-        done(self.read(|rows| {
+        done(self.with_rows(|rows| {
             let mut expired: Vec<_> = rows.events().filter(is_expired).collect();
             expired.sort_by_key(|event| event.expiration());
             expired.into_iter().take(limit.into()).map(Event::id).collect()
@@ -163,7 +155,7 @@ impl Quarantine for MemoryStore {
     }
 
     fn read(&self, case: i64, after: i64, limits: PageLimits) -> BoxFuture<'_, Result<Vec<Held>, Error>> {
-        done(self.read(|rows| {
+        done(self.with_rows(|rows| {
             // The event that crosses the byte limit is still included, so a page is empty only at the end.
             let mut bytes = 0;
             let fits = |held: &Held| {
@@ -185,7 +177,7 @@ impl Quarantine for MemoryStore {
                 && (targets.ids.contains(&event.id())
                     || Address::of(event).is_some_and(|address| targets.addresses.contains(&address)))
         };
-        done(self.read(|rows| rows.cases.select(is_named).collect()))
+        done(self.with_rows(|rows| rows.cases.select(is_named).collect()))
     }
 
     /// Returns `true` if the quarantine has an event that a request to vanish by `owner`, dated `until`, would remove.
@@ -193,7 +185,7 @@ impl Quarantine for MemoryStore {
         let is_owned = |case, event: &Event| {
             case != versions::CASE && vanish::removes((owner, until), event.owner(), event.created_at())
         };
-        done(self.read(|rows| rows.cases.select(is_owned).next().is_some()))
+        done(self.with_rows(|rows| rows.cases.select(is_owned).next().is_some()))
     }
 
     fn keep_versions(&self, rule: &Arc<VersionRule>) {
@@ -202,13 +194,13 @@ impl Quarantine for MemoryStore {
 
     fn versions(&self, author: PublicKey) -> BoxFuture<'_, Result<Vec<Held>, Error>> {
         let is_version = |case, event: &Event| case == versions::CASE && event.pubkey() == author;
-        done(self.read(|rows| rows.cases.select(is_version).collect()))
+        done(self.with_rows(|rows| rows.cases.select(is_version).collect()))
     }
 
     /// Returns the change log's offsets of the stored requests to vanish that name this relay or all relays.
     fn honoured_requests(&self) -> BoxFuture<'_, Result<Vec<i64>, Error>> {
         let is_honoured = |event: &Event| vanish::honours(event, &self.options.relay_urls);
-        done(self.read(|rows| {
+        done(self.with_rows(|rows| {
             let requests = rows.all().into_iter().filter(|(_, event)| is_honoured(event));
             requests.map(|(offset, _)| offset).collect()
         }))

@@ -1,11 +1,7 @@
 //! The whole state of the in-memory event store, with the lookups that inserts and queries need.
 //!
-//! Each insert and each removal gets the next *offset*, or sequence number. The *change log* is the stored events and
-//! the removals in that order, and a `LogPosition` is a reader's place in it. A `Position`, in contrast, is an event's
-//! sort key in query results: the newest first, and then by id.
-//!
-//! An event's *audience* is the room (NIP-29 group) that it belongs to, and an event without one is *public*. A removal
-//! remembers which of the two applied, so that later replies to the event get the same audience.
+//! Each insert and each removal gets the next offset. A removal remembers its event's room, or that the event was public,
+//! so that later replies to the event get the same audience.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -30,13 +26,21 @@ pub(crate) struct Row {
     pub(crate) event: Arc<Event>,
 }
 
+#[derive(Clone)]
+struct LoggedRemoval {
+    removed_at: i64,
+    removal: Removal,
+    /// The room of the removed event.
+    room: Option<String>,
+}
+
 /// Everything that is stored.
 #[derive(Clone, Default)]
 pub(crate) struct Rows {
     stored: BTreeMap<Position, Row>,
     last_offset: i64,
-    /// The removals in the change log, by offset, each with its time and the event's room.
-    removals: BTreeMap<i64, (i64, Removal, Option<String>)>,
+    /// The removals in the change log, by offset.
+    removals: BTreeMap<i64, LoggedRemoval>,
     /// The offsets of the removals whose events were known to be public.
     public_removals: BTreeSet<i64>,
     /// The removals up to this offset were dropped from the change log. A reader that needs them must start again.
@@ -73,9 +77,9 @@ impl Rows {
             let mut own = self
                 .removals
                 .values()
-                .filter(|(_, removal, _)| removal.id == *id)
+                .filter(|logged| logged.removal.id == *id)
                 .rev();
-            own.find_map(|(.., room)| Some((*id, room.clone()?)))
+            own.find_map(|logged| Some((*id, logged.room.clone()?)))
         };
         ids.iter().filter_map(room).collect()
     }
@@ -83,10 +87,7 @@ impl Rows {
     /// Those of these events that were public when they were last removed.
     pub(crate) fn removed_in_public(&self, ids: &[EventId]) -> Vec<EventId> {
         let was_public = |id: &EventId| {
-            let last = self
-                .removals
-                .iter()
-                .rfind(|(_, (_, removal, _))| removal.id == *id);
+            let last = self.removals.iter().rfind(|(_, logged)| logged.removal.id == *id);
             last.is_some_and(|(offset, _)| self.public_removals.contains(offset))
         };
         ids.iter().copied().filter(was_public).collect()
@@ -120,7 +121,14 @@ impl Rows {
             self.public_removals.insert(removal.offset);
         }
         let room = audience::remembered(&event).map(str::to_owned);
-        self.removals.insert(removal.offset, (now, removal.clone(), room));
+        self.removals.insert(
+            removal.offset,
+            LoggedRemoval {
+                removed_at: now,
+                removal: removal.clone(),
+                room,
+            },
+        );
 
         Some(Removal {
             event: Some(event.json().clone()),
@@ -137,8 +145,12 @@ impl Rows {
 
     /// Forgets the removals before a time.
     pub(crate) fn forget_removals(&mut self, before: i64) {
-        while let Some(entry) = self.removals.first_entry().filter(|entry| entry.get().0 < before) {
-            self.forgotten_to = entry.remove().1.offset;
+        while let Some(entry) = self
+            .removals
+            .first_entry()
+            .filter(|entry| entry.get().removed_at < before)
+        {
+            self.forgotten_to = entry.remove().removal.offset;
             self.public_removals.remove(&self.forgotten_to);
         }
     }
@@ -163,7 +175,7 @@ impl Rows {
             })
         });
         let removed = self.removals.range(start.removals_after() + 1..);
-        let removed = removed.map(|(_, (_, removal, _))| Change::Removed(removal.clone()));
+        let removed = removed.map(|(_, logged)| Change::Removed(logged.removal.clone()));
         let mut changes: Vec<_> = accepted
             .chain(removed)
             .filter(|change| change.offset() > Some(start.offset()))

@@ -1,15 +1,6 @@
-//! `MemoryStore`, the event store that keeps its rows in memory behind a lock.
+//! [`MemoryStore`], the event store that keeps its [`Rows`] in memory behind a lock.
 //!
-//! `Rows` holds all data. The traits `EventStore` and `ChangeLog` document the methods that this file implements.
-//!
-//! - The *change log* lists the stored and removed events in commit order, and an *offset* is a position in it. A
-//!   *consumer* is a named reader of that log, whose position the store keeps.
-//! - *Observers* are callbacks that receive each commit's changes. Writes run one at a time, and the observers are
-//!   called in that order.
-//! - A *write turn* is a caller's transaction, which excludes other writers until it ends.
-//! - An event's *audience* is the room (NIP-29 group) that it belongs to. `assign_in` attaches the audiences to a batch
-//!   before it is stored. Its `PendingMoves` names stored events that need an audience too, and is empty for an insert.
-//! - The *quarantine* (`rows.cases`) holds removed events that can be restored.
+//! Writes happen one at a time, and the observers are called in that order.
 //!
 //! The locks are taken in the order `turns`, `writing`, `rows`.
 
@@ -22,8 +13,8 @@ use std::{
 
 use esker_events_api::{
     Accepted, BatchFacts, BoxFuture, Change, ChangeLog, Check, Cursor, Decision, Error, EventStore,
-    FactsRequest, Filters, Guard, Indexes, KindStats, LogPage, LogPosition, Observer, Options, Outcome, Page,
-    PageLimits, Position, Progress, Quarantine, Query, Reason, Refused, Reporter, Stats,
+    FactsRequest, Filters, Guard, Indexes, KindStats, Observer, Options, Outcome, Page, Position, Progress,
+    Quarantine, Query, Reason, Refused, Reporter, Stats,
     admission::{is_expired, position},
     audience::{self, Audiences, Reach},
     quarantine,
@@ -40,7 +31,7 @@ pub struct MemoryStore {
     pub(crate) options: Options,
     pub(crate) version_rules: VersionRules,
     /// A random number that tells this store's change log from any other's.
-    epoch: u64,
+    pub(crate) epoch: u64,
     /// `None` once the store is closed.
     rows: Mutex<Option<Rows>>,
     /// Locked from a change until its observers have returned, so that they are called in commit order. The
@@ -70,7 +61,7 @@ impl MemoryStore {
 
     /// Runs `work` with the rows locked, or fails if the store is closed. It neither waits for a write turn nor calls
     /// observers, so `work` may change only what is not in the log, such as a consumer's position.
-    pub(crate) fn read<T>(&self, work: impl FnOnce(&mut Rows) -> T) -> Result<T, Error> {
+    pub(crate) fn with_rows<T>(&self, work: impl FnOnce(&mut Rows) -> T) -> Result<T, Error> {
         lock(&self.rows).as_mut().map(work).ok_or(Error::Closed)
     }
 
@@ -93,7 +84,7 @@ impl MemoryStore {
     pub(crate) fn change<T>(&self, work: impl FnOnce(&mut Rows, &mut Vec<Change>) -> T) -> Result<T, Error> {
         let _writing = lock(&self.writing);
         let mut changes = Vec::new();
-        let result = self.read(|rows| work(rows, &mut changes))?;
+        let result = self.with_rows(|rows| work(rows, &mut changes))?;
 
         if !changes.is_empty() {
             let observers = lock(&self.observers).clone();
@@ -112,9 +103,7 @@ impl MemoryStore {
         changes: &mut Vec<Change>,
     ) -> Vec<Outcome> {
         let now = self.options.clock.now();
-        let events = self.assign_in(rows, (events, &audience::PendingMoves::default()), changes);
-        // The facts are the stored events on which the decisions depend: duplicates, other versions, and requests to
-        // delete or vanish. `BatchFacts` also takes the batch's earlier events into account.
+        let events = self.assign_in(rows, events, &audience::PendingMoves::default(), changes);
         let stored = rows.facts(&FactsRequest::of(&events));
         let mut facts = BatchFacts::new(stored, &self.options);
 
@@ -145,10 +134,8 @@ impl MemoryStore {
                 Outcome::Ephemeral
             }
             Decision::Keep(effects) => {
-                // `effects.remove` changes nothing. It returns the reason why `event` removes `stored`, if it does.
-                let removed = rows.removable(|stored| effects.remove(&event, stored, &self.options));
+                let removed = rows.removable(|stored| effects.removal_reason(&event, stored, &self.options));
                 self.remove(rows, removed, changes);
-                // A request to delete or vanish also applies to the events in the quarantine.
                 rows.cases.withdraw(&event, &effects, &self.options);
                 let offset = Some(rows.add(event.clone()));
                 changes.push(Change::Accepted(Accepted { offset, event }));
@@ -249,7 +236,7 @@ impl EventStore for MemoryStore {
             // This fails for the first event that would not be accepted. A duplicate counts as accepted.
             Refused::check(&outcomes.collect::<Vec<_>>())?;
 
-            let events = self.assign_in(rows, (events, &audience::PendingMoves::default()), changes);
+            let events = self.assign_in(rows, events, &audience::PendingMoves::default(), changes);
             for (event, decision) in events.into_iter().zip(decisions) {
                 self.apply(rows, event, decision, changes);
             }
@@ -267,28 +254,26 @@ impl EventStore for MemoryStore {
     }
 
     fn contains(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<bool>, Error>> {
-        done(self.read(|rows| {
+        done(self.with_rows(|rows| {
             let stored: HashSet<_> = rows.events().map(Event::id).collect();
             ids.iter().map(|id| stored.contains(id)).collect()
         }))
     }
 
     fn page(&self, query: Query) -> BoxFuture<'_, Result<Page, Error>> {
-        let page = self.read(|rows| self.page_of(rows, query, &[])).flatten();
+        let page = self.with_rows(|rows| self.page_of(rows, query, &[])).flatten();
         done(page.map(audience::without_audiences))
     }
 
     fn count(&self, filters: Filters) -> BoxFuture<'_, Result<u64, Error>> {
-        done(
-            self.read(|rows| {
-                select(rows, Progress::new(filters), self.expired_by(), usize::MAX).len() as u64
-            }),
-        )
+        done(self.with_rows(|rows| {
+            select(rows, Progress::new(filters), self.expired_by(), usize::MAX).len() as u64
+        }))
     }
 
     fn snapshot(&self, filters: Filters, max: usize) -> BoxFuture<'_, Result<Vec<Position>, Error>> {
         // One position more than `max` tells the caller that the result is too large.
-        done(self.read(|rows| {
+        done(self.with_rows(|rows| {
             select(
                 rows,
                 Progress::new(filters),
@@ -300,8 +285,7 @@ impl EventStore for MemoryStore {
 
     fn delete(&self, filters: Filters) -> BoxFuture<'_, Result<u64, Error>> {
         let mut progress = Progress::new(filters);
-        // `remaining` is the number of events that a filter may still select. A filter without a condition must delete
-        // nothing, so it gets 0.
+        // A filter without a condition must delete nothing.
         for (filter, remaining) in progress.filters.iter().zip(&mut progress.remaining) {
             if !Query::may_delete(filter) {
                 *remaining = 0;
@@ -328,7 +312,7 @@ impl EventStore for MemoryStore {
     }
 
     fn authors_missing_outbox(&self) -> BoxFuture<'_, Result<Vec<PublicKey>, Error>> {
-        done(self.read(|rows| {
+        done(self.with_rows(|rows| {
             let authors = |test: fn(u16) -> bool| -> BTreeSet<_> {
                 rows.events()
                     .filter(|event| test(event.kind()))
@@ -345,7 +329,7 @@ impl EventStore for MemoryStore {
     }
 
     fn stats(&self) -> BoxFuture<'_, Result<Stats, Error>> {
-        done(self.read(|rows| {
+        done(self.with_rows(|rows| {
             let mut kinds = BTreeMap::new();
             for event in rows.events() {
                 let kind = event.kind();
@@ -443,75 +427,6 @@ impl EventStore for MemoryStore {
 
     fn build_indexes(&self) -> BoxFuture<'_, Result<(), Error>> {
         done(Ok(()))
-    }
-}
-
-impl ChangeLog for MemoryStore {
-    fn changes(
-        &self,
-        after: Option<LogPosition>,
-        limits: PageLimits,
-    ) -> BoxFuture<'_, Result<LogPage, Error>> {
-        done(self.read(|rows| rows.changes(self.epoch, after, limits)))
-    }
-
-    fn end(&self) -> BoxFuture<'_, Result<LogPosition, Error>> {
-        done(self.read(|rows| LogPosition::new(self.epoch, rows.last_offset())))
-    }
-
-    fn position_of(&self, consumer: String) -> BoxFuture<'_, Result<Option<LogPosition>, Error>> {
-        done(self.read(|rows| rows.consumers.get(&consumer).copied()))
-    }
-
-    fn save(&self, consumer: String, position: LogPosition) -> BoxFuture<'_, Result<(), Error>> {
-        done(self.read(|rows| {
-            let saved = rows.consumers.entry(consumer).or_insert(position);
-            // Within one log, a saved position never moves back.
-            if position.continues(saved) {
-                *saved = position;
-            }
-        }))
-    }
-
-    fn forget(&self, consumer: String) -> BoxFuture<'_, Result<bool, Error>> {
-        done(self.read(|rows| rows.consumers.remove(&consumer).is_some()))
-    }
-
-    fn state_of(&self, name: String) -> BoxFuture<'_, Result<Option<Vec<u8>>, Error>> {
-        done(self.read(|rows| rows.reader_states.get(&name).cloned()))
-    }
-
-    fn states_after(
-        &self,
-        prefix: String,
-        after: String,
-    ) -> BoxFuture<'_, Result<esker_events_api::States, Error>> {
-        done(self.read(|rows| {
-            let next = rows
-                .reader_states
-                .iter()
-                .filter(|(name, _)| name.starts_with(&prefix) && **name > after);
-            let mut states: Vec<_> = next.map(|(name, state)| (name.clone(), state.clone())).collect();
-            states.sort_unstable();
-            states
-        }))
-    }
-
-    fn save_state(&self, name: String, state: Option<Vec<u8>>) -> BoxFuture<'_, Result<(), Error>> {
-        done(self.read(|rows| rows.save_state(name, state)))
-    }
-
-    fn flushed(&self, _: i64) -> BoxFuture<'_, Result<(), Error>> {
-        done(Ok(()))
-    }
-
-    /// A log in memory has no copies, so it never loses commits.
-    fn resume_after(&self, _: LogPosition) -> BoxFuture<'_, Result<(), Error>> {
-        done(Ok(()))
-    }
-
-    fn fork(&self, _: LogPosition) -> BoxFuture<'_, Result<Option<LogPosition>, Error>> {
-        done(Ok(None))
     }
 }
 

@@ -1,8 +1,7 @@
 //! A write turn: it changes a copy of the rows, which replaces them at the commit.
 //!
-//! A *write turn* is a transaction in which a caller reads, decides and writes while other writers wait. Dropping it
-//! discards the copy, which rolls it back. This store has no database transaction, so it ignores the `Lent` parameters.
-//! Every method does its work at once, and `done` wraps the result in a ready future.
+//! Dropping the turn discards the copy, which rolls it back. This store has no database transaction, so it ignores the
+//! [`Lent`] parameters.
 
 use std::{mem::take, sync::Arc};
 
@@ -35,7 +34,7 @@ pub(crate) async fn begin(store: &MemoryStore) -> Result<Begun<'_>, Error> {
     let permit = store.turns.acquire().await.map_err(|_| Error::Closed)?;
     let turn = Turn {
         store,
-        rows: store.read(|rows| rows.clone())?,
+        rows: store.with_rows(|rows| rows.clone())?,
         changes: Vec::new(),
         states: Vec::new(),
         _permit: permit,

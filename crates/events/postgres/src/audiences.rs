@@ -1,20 +1,18 @@
 //! Reads that respect the audiences of events (STORE-A04).
 //!
-//! An event's *audience* is its room (NIP-29 group), and an event without one is *public*.
-//! `writing/audience_assignment.rs` sets it. A *reach* says which audiences a filter of a query may see. The removal of
-//! an event records its room, or that it was public, so that later replies to the event get the same audience.
+//! `writing/audience_assignment.rs` sets the audiences. The removal of an event records its room, or that it was public,
+//! so that later replies to the event get the same audience.
 //!
-//! Once a store has audiences, each index has two ranges of keys: one for public events, and one for events of rooms. A
-//! *handle*, which is one process's open store, scans each index as one range until it learns that the store has
-//! audiences. It keeps that knowledge in its `Writer`. Every statement that reads index keys also reports whether the
-//! store has audiences, and a query that learns it that way repeats its latest batch of statements.
+//! A process scans each index as one range until it learns that the store has audiences, and from then on as two halves.
+//! Every statement that reads index keys also reports whether the store has audiences, and a query that learns it that
+//! way repeats its latest round.
 
 use std::{sync::atomic::Ordering::SeqCst, time::Duration};
 
 use esker_db_postgres::{Error as DatabaseError, Planner};
 use esker_events_api::{
     BoxFuture, Detail, Error, Outline, Page, Query, Reconcile,
-    audience::{Audiences, PendingMoves, Reaches},
+    audience::{Audiences, CountPage, PendingMoves, Reaches},
 };
 use esker_nostr::{
     EventId,
@@ -22,11 +20,10 @@ use esker_nostr::{
 };
 use tokio_postgres::{Row, types::Type};
 
-use crate::{PostgresStore, log, store::error, sums, writing::Writer};
+use crate::{PostgresStore, log, shared::SharedState, store::error, sums};
 
-/// Selects each of the ids `$1` that was removed from a room, with the room of its newest such removal. `seq` is a
-/// removal's position in the change log. Ordering by `seq + 0` keeps PostgreSQL from scanning the index on `seq`
-/// instead of looking up the id.
+/// Selects each of the ids `$1` that was removed from a room, with the room of its newest such removal. Ordering by
+/// `seq + 0` keeps PostgreSQL from scanning the index on `seq` instead of looking up the id.
 pub(crate) const REMOVED: &str = "SELECT p.id, r.room FROM unnest($1) p (id) CROSS JOIN LATERAL (\
     SELECT room FROM {schema}.event_removals x WHERE x.id = p.id AND x.room IS NOT NULL ORDER BY x.seq + 0 DESC LIMIT 1) r";
 
@@ -50,7 +47,7 @@ pub(crate) fn event_ids(rows: &[Row]) -> Vec<EventId> {
     rows.iter().filter_map(id).collect()
 }
 
-impl Writer {
+impl SharedState {
     /// Returns `true` once this handle knows that the store has audiences.
     pub(crate) fn knows_audiences(&self) -> bool {
         self.has_audiences.load(SeqCst)
@@ -73,24 +70,19 @@ impl Writer {
 }
 
 impl Audiences for PostgresStore {
-    /// Makes the store assign audiences from now on, and moves the stored events that lack theirs into their rooms.
     fn assign(&self, lacking: PendingMoves) -> BoxFuture<'_, Result<(), Error>> {
-        self.write(move |writer| async move { writer.assign(&lacking).await })
+        self.write(move |shared| async move { shared.assign(&lacking).await })
     }
 
-    /// Cleans up after many events have moved into rooms.
     fn tidy(&self) -> BoxFuture<'_, Result<(), Error>> {
-        // For reconciliations (NIP-77), the store keeps a sum of the ids of each *run* of consecutive public events.
-        // The moved events have left their runs, so merge the runs that became short.
-        self.write(move |writer| async move { writer.join_sums().await })
+        // The moved events have left their spans of sums, so merge the spans that became short.
+        self.write(move |shared| async move { shared.join_sums().await })
     }
 
-    /// Returns `true` if the store assigns audiences.
     fn are_assigned(&self) -> BoxFuture<'_, Result<bool, Error>> {
-        Box::pin(async move { self.writer.read_audiences().await.map_err(error) })
+        Box::pin(async move { self.shared.read_audiences().await.map_err(error) })
     }
 
-    /// Returns the room of each of these events that was removed from one.
     fn of_removed(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<(EventId, String)>, Error>> {
         Box::pin(async move {
             let ids: Vec<&[u8]> = ids.iter().map(|id| &id.0[..]).collect();
@@ -126,17 +118,18 @@ impl Audiences for PostgresStore {
         Box::pin(self.read_outline(query, reach, detail))
     }
 
-    /// Counts the public matches. Also returns the query for the rest, if any, and the position in the change log as of
-    /// which the count holds.
-    fn count_public(&self, query: Query) -> BoxFuture<'_, Result<(u64, Option<Query>, i64), Error>> {
+    fn count_public(&self, query: Query) -> BoxFuture<'_, Result<CountPage, Error>> {
         Box::pin(async move {
-            // `false` leaves out the events of rooms. The count is complete, so no query continues it.
-            let (counted, as_of) = self.count_all(query.filters, false).await?;
-            Ok((counted, None, as_of))
+            let with_rooms = false;
+            let (count, as_of) = self.count_all(query.filters, with_rooms).await?;
+            Ok(CountPage {
+                count,
+                next: None,
+                as_of,
+            })
         })
     }
 
-    /// Answers one message of a reconciliation (NIP-77), for the set of the public events plus the items in `others`.
     fn reconcile_public(&self, step: Reconcile, others: Vec<Item>) -> BoxFuture<'_, Result<Answer, Error>> {
         Box::pin(async move {
             let answer = sums::answer(self.database(), &step, others, self.expired_by()).await;

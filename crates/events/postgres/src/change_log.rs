@@ -1,12 +1,4 @@
 //! The store's implementation of [`ChangeLog`] (STORE-L02, L03). The statements are in `log.rs`.
-//!
-//! The *change log* lists accepted events and removals in commit order, each at an increasing *offset*. A *position* is
-//! an offset together with the *epoch*, a number that identifies the log. A *consumer* is a reader that saves its
-//! position under a name, and a *state* is a named blob that a reader saves.
-//!
-//! A fail-over or a restore can lose the newest commits after readers have seen their offsets. New offsets then *jump*:
-//! they continue far ahead, so that no offset is used for two different changes. The *fork* is the last position before
-//! the jump.
 
 use esker_db_postgres::{Error as DatabaseError, HeldTransaction};
 use esker_events_api::{BoxFuture, Change, ChangeLog, Error, LogPage, LogPosition, PageLimits};
@@ -31,13 +23,12 @@ impl ChangeLog for PostgresStore {
         after: Option<LogPosition>,
         limits: PageLimits,
     ) -> BoxFuture<'_, Result<LogPage, Error>> {
-        Box::pin(async move { log::page(&self.writer, after, limits).await.map_err(error) })
+        Box::pin(async move { log::page(&self.shared, after, limits).await.map_err(error) })
     }
 
-    /// Reads the accepted events at these offsets, until their JSON reaches `bytes`.
     fn accepted_at(&self, offsets: Vec<i64>, bytes: usize) -> BoxFuture<'_, Result<Vec<Change>, Error>> {
         Box::pin(async move {
-            log::accepted_at(&self.writer, offsets, bytes)
+            log::accepted_at(&self.shared, offsets, bytes)
                 .await
                 .map_err(error)
         })
@@ -70,7 +61,6 @@ impl ChangeLog for PostgresStore {
         })
     }
 
-    /// Makes the offsets jump if the log ends before `seen`, a position that a reader has saved outside the store.
     fn resume_after(&self, seen: LogPosition) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let end = self.end().await?;
@@ -79,14 +69,12 @@ impl ChangeLog for PostgresStore {
                 fail_over::resume(self.database(), seen.offset())
                     .await
                     .map_err(error)?;
-                self.writer.warn_if_lost(seen.offset()).await;
+                self.shared.warn_if_lost(seen.offset()).await;
             }
             Ok(())
         })
     }
 
-    /// Returns the fork from which a reader must continue, if its `position` is among the offsets that a jump has
-    /// skipped. Returns `None` for any other position, including one of another log.
     fn fork(&self, position: LogPosition) -> BoxFuture<'_, Result<Option<LogPosition>, Error>> {
         Box::pin(async move {
             if self.end().await?.epoch() != position.epoch() {
@@ -100,7 +88,6 @@ impl ChangeLog for PostgresStore {
         Box::pin(async move { log::state_of(self.database(), &name).await.map_err(error) })
     }
 
-    /// Returns a page of the states whose names begin with `prefix`, and sort after `after`.
     fn states_after(
         &self,
         prefix: String,

@@ -2,12 +2,7 @@
 //!
 //! The indexes themselves belong to the server, which has `pg_amcheck` for them.
 //!
-//! The *sums* of event ids serve reconciliations (NIP-77), and the *figures* are the statistics for each kind. A check
-//! reads in snapshots, which block nobody. A repair takes the *write lock*, the row lock that serialises all writes to
-//! the store. `BY_INDEX` has the planner settings that favour index scans.
-//!
-//! The *change log* records the store's changes in order, and an *offset* is a position in it. `Writer` has the store's
-//! database handle. Each part of the check passes its findings to `report`.
+//! A check reads in snapshots, which block nobody. A repair takes the write lock.
 
 mod figures;
 mod index;
@@ -16,11 +11,7 @@ mod log;
 use esker_db_postgres::{Error as DatabaseError, HeldTransaction};
 use esker_events_api::{Check, Error, Reporter, check::compare};
 
-use crate::{
-    BY_INDEX,
-    store::error,
-    writing::{LOCK, Writer},
-};
+use crate::{BY_INDEX, shared::SharedState, store::error, writing::LOCK};
 
 /// Starts a new *era*, which makes every relay discard its cached index rows (`heads.rs`). A repair needs this because
 /// it changes rows without an entry in the change log. The statement also advances the log's offset, so that a replica
@@ -29,19 +20,23 @@ const NEW_ERA: &str = "WITH log AS (UPDATE {schema}.event_log SET last_offset = 
     INSERT INTO {schema}.event_era DEFAULT VALUES ON CONFLICT (one) DO UPDATE SET number = DEFAULT";
 
 /// Runs all parts of the check. `compare` covers the events, their index rows and the sums.
-pub(crate) async fn check(writer: &Writer, check: Check, report: Reporter<'_>) -> Result<(), Error> {
-    log::check(writer, check.repair, report).await.map_err(error)?;
-    compare(&index::CheckedTables(writer), check, report).await?;
-    figures::check(writer, check.repair, report).await.map_err(error)
+pub(crate) async fn check(shared: &SharedState, check: Check, report: Reporter<'_>) -> Result<(), Error> {
+    log::check(shared, check.repair, report).await.map_err(error)?;
+    compare(&index::CheckedTables { shared }, check, report).await?;
+    figures::check(shared, check.repair, report).await.map_err(error)
+}
+
+async fn snapshot(shared: &SharedState) -> Result<HeldTransaction, DatabaseError> {
+    shared.database.snapshot_with(BY_INDEX).await
 }
 
 /// Begins a snapshot. For a repair it begins a transaction instead, which holds the write lock.
-pub(crate) async fn begin(writer: &Writer, for_repair: bool) -> Result<HeldTransaction, DatabaseError> {
+pub(crate) async fn begin(shared: &SharedState, for_repair: bool) -> Result<HeldTransaction, DatabaseError> {
     if !for_repair {
-        return writer.database.snapshot_with(BY_INDEX).await;
+        return snapshot(shared).await;
     }
 
-    let mut transaction = writer.database.begin_with(BY_INDEX).await?;
+    let mut transaction = shared.database.begin_with(BY_INDEX).await?;
     transaction.query(LOCK, &[]).await?;
     transaction.query(NEW_ERA, &[]).await?;
     Ok(transaction)

@@ -11,7 +11,7 @@ use esker_db_postgres::{Database, Error};
 use esker_events_api::LogPosition;
 use tokio_postgres::types::Type;
 
-use crate::writing::Writer;
+use crate::shared::SharedState;
 
 /// Begins a new timeline if the log ends before an offset that was seen.
 const REWIND: &str = "SELECT {schema}.rewind() FROM {schema}.event_log \
@@ -44,14 +44,13 @@ pub(crate) async fn resume(database: &Database, seen: i64) -> Result<(), Error> 
     Ok(())
 }
 
-impl Writer {
+impl SharedState {
     /// Warns once if a jump has skipped an offset that this process has seen (STORE-L09). Only such a process can know
     /// that events were lost.
     pub(crate) async fn warn_if_lost(&self, seen: i64) {
         let Ok(forks) = self.database.read(FORK, &[(&seen, Type::INT8)]).await else {
             return;
         };
-        // `reported_loss` has the offset of the last warning, so that it is not repeated.
         if let Some(fork) = forks.first()
             && self.reported_loss.swap(seen, Relaxed) != seen
         {
@@ -66,8 +65,6 @@ impl Writer {
 }
 
 /// The position at which a reader continues, if its position in this log was skipped by a jump.
-///
-/// `removals_after` is the highest offset that the position refers to.
 pub(crate) async fn fork(database: &Database, position: LogPosition) -> Result<Option<LogPosition>, Error> {
     let rows = database
         .read(FORK, &[(&position.removals_after(), Type::INT8)])

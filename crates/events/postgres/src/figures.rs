@@ -2,13 +2,7 @@
 //!
 //! The *figures* are the number and size of the events of each kind, which each write updates in `event_kinds`.
 //!
-//! An event's *offset* (column `seq`) is its position in the store's change log. The table `event_log` has one row,
-//! with the newest offset and other facts about the whole store.
-//!
-//! Its column `has_audiences` is true once the store has events of *rooms* (NIP-29 groups). The `time` of those events
-//! is their `created_at`, shifted below the times of all other, *public* events. That splits each index into two
-//! *halves*. `Half::times` translates a range of `created_at` for one half, and the function `created_at` undoes the
-//! shift. In SQL, `time + 0` makes Postgres use the index by time alone, which is defined on that expression.
+//! In SQL, `time + 0` makes Postgres use the index by time alone, which is defined on that expression.
 
 use std::{collections::HashSet, sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -22,11 +16,7 @@ use esker_events_api::{
 use esker_nostr::{Canonical, EventFields, EventId, Filter, PublicKey};
 use tokio_postgres::{Row, types::Type};
 
-use crate::{
-    parameters::Parameters,
-    rows::WITH_ID,
-    writing::{Writer, stored},
-};
+use crate::{parameters::Parameters, rows::WITH_ID, shared::SharedState, writing::stored};
 
 const SECRET: &str = "SELECT secret FROM {schema}.event_log";
 
@@ -82,15 +72,14 @@ pub(crate) async fn is_read_only(database: &Database) -> Result<bool, Error> {
 
 /// Returns those of the ids whose events are stored and intact. Callers tell clients that these events are safe, so
 /// this waits for the synchronous standbys, as a commit does (DB-27).
-pub(crate) async fn stored(writer: &Writer, ids: &[EventId]) -> Result<HashSet<EventId>, Error> {
-    let Writer {
+pub(crate) async fn stored(shared: &SharedState, ids: &[EventId]) -> Result<HashSet<EventId>, Error> {
+    let SharedState {
         database,
         damage,
         replicated,
         ..
-    } = writer;
+    } = shared;
 
-    // `WITH_ID` is a subquery for the events whose `id_order`, a number made from an id's first 64 bits, is `p.value`.
     let sql = format!(
         "SELECT x.seq, x.json, x.checksum, {{schema}}.waits_for_standby() FROM unnest($1) p (value) CROSS JOIN LATERAL {WITH_ID} x"
     );
@@ -98,7 +87,7 @@ pub(crate) async fn stored(writer: &Writer, ids: &[EventId]) -> Result<HashSet<E
     let rows = read_promptly(database, Planner::ByIndex, &sql, &[(&keys, Type::INT8_ARRAY)]).await?;
 
     // An event is visible before the standbys have it if its writer's wait was cancelled. Column 3 says whether the
-    // server has such standbys, and `replicated` is the offset up to which they are known to have every event.
+    // server has such standbys.
     let newest = rows
         .iter()
         .filter(|row| row.get(3))
@@ -113,7 +102,6 @@ pub(crate) async fn stored(writer: &Writer, ids: &[EventId]) -> Result<HashSet<E
         replicated.fetch_max(newest, Relaxed);
     }
 
-    // `intact` verifies the checksum of a row, and records a failure in `damage`.
     let intact = rows.iter().filter_map(|row| stored::intact(row, damage));
     Ok(intact.map(|json| Canonical::new(&json).id()).collect())
 }
@@ -197,7 +185,7 @@ pub(crate) async fn count(
         None => "true".to_owned(),
     };
 
-    // Without a time range, the figures have the answer.
+    // Without a time range, the figures have the count.
     let counted = if filter.since.is_none() && filter.until.is_none() {
         let events = if with_rooms {
             "events"

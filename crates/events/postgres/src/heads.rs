@@ -10,10 +10,6 @@
 //! - its path has had no new event since;
 //! - none of the events taken from it has been removed since.
 //!
-//! An *offset* is a position in the change log. A *value* is a 64-bit number that stands for an id, an author or a
-//! tag. Tags are hashed with the store's `Secret`, so that nobody can construct collisions. A *key* (`Key`) is an
-//! event's row in an index: its `SortKey` and its offset. A greater key is newer.
-//!
 //! Scans run from the newest key down. A request begins at `from`, and a head is complete only above its `end`. For
 //! example, with times as keys, take a head with the keys 90, 80 and 70, and the end 60:
 //!
@@ -22,18 +18,18 @@
 //!   key above `from`, and the 3 that are wanted.
 //! - A request from 50 begins below the head's end. The miss is `Unsuited`.
 
-use std::{
-    collections::{BinaryHeap, binary_heap::PeekMut},
-    sync::{Arc, PoisonError, RwLock},
-};
+mod invalidations;
+
+use std::sync::{Arc, PoisonError, RwLock};
 
 use esker_events_api::{
-    Accepted, Change,
+    Change,
     keys::{self, Key, Secret, id_order},
 };
 use esker_nostr::{Event, EventFields as _, kind};
 use quick_cache::{Weighter, sync::Cache};
 
+use self::invalidations::Invalidations;
 use crate::rows;
 
 /// An index that has heads.
@@ -50,6 +46,7 @@ pub(crate) enum HeadIndex {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Path {
     pub(crate) index: HeadIndex,
+    /// The [lookup key](keys) of an id, an author or a tag.
     pub(crate) value: i64,
     pub(crate) kind: Option<u16>,
 }
@@ -76,8 +73,8 @@ impl Path {
             .map(|(index, value, kind)| Self { index, value, kind })
     }
 
-    /// The path's hash in `LastChanges`. Adding 1 distinguishes kind 0 from any kind.
-    fn number(self) -> i64 {
+    /// Adding 1 distinguishes kind 0 from any kind.
+    fn change_hash(self) -> i64 {
         self.value ^ self.kind.map_or(0, |kind| i64::from(kind) + 1)
     }
 }
@@ -99,22 +96,35 @@ impl StoreVersion {
     }
 }
 
-/// An event's time and its `id_order`, which breaks ties by the first 64 bits of the id. Greater keys come first in
-/// results.
-pub(crate) type SortKey = (i64, i64);
+/// A [`Key`] without its offset. Greater keys come first in results.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SortKey {
+    pub(crate) time: i64,
+    pub(crate) id_order: i64,
+}
+
+impl SortKey {
+    pub(crate) const fn new(time: i64, id_order: i64) -> Self {
+        Self { time, id_order }
+    }
+
+    /// The greatest sort key with this time.
+    pub(crate) const fn top_of(time: i64) -> Self {
+        Self::new(time, i64::MAX)
+    }
+}
 
 /// The lowest sort key. As a head's `end`, it means that the path has no further rows.
-pub(crate) const EXHAUSTED: SortKey = (i64::MIN, i64::MIN);
+pub(crate) const EXHAUSTED: SortKey = SortKey::new(i64::MIN, i64::MIN);
 
 pub(crate) fn sort_key(key: Key) -> SortKey {
-    (key.time, key.id_order)
+    SortKey::new(key.time, key.id_order)
 }
 
 /// The newest rows of a path.
 #[derive(Debug, Clone)]
 pub(crate) struct Head {
-    /// The version at which the rows were read.
-    pub(crate) read: StoreVersion,
+    pub(crate) read_at: StoreVersion,
     /// The keys, newest first.
     pub(crate) keys: Arc<[Key]>,
     /// The path may have further keys at or below this one. It is `EXHAUSTED` if `keys` has them all.
@@ -152,7 +162,7 @@ impl HeadRequest {
     }
 }
 
-/// Why the cache cannot answer a request.
+/// Why the cache cannot serve a request.
 #[derive(Debug)]
 pub(crate) enum CacheMiss {
     /// These paths have no valid head.
@@ -166,123 +176,6 @@ pub(crate) enum CacheMiss {
     },
     /// The cache should not be used: the request begins below the end of a head, or exceeds `MAX_STEPS`.
     Unsuited,
-}
-
-/// A fixed-size hash table with the offset of each value's last change. A collision only invalidates a head
-/// needlessly.
-struct LastChanges(Box<[i64]>);
-
-impl LastChanges {
-    #[expect(
-        clippy::cast_possible_truncation,
-        reason = "the values are hashes, so any bits will do"
-    )]
-    fn bucket(&self, value: i64) -> usize {
-        value.cast_unsigned() as usize % self.0.len()
-    }
-
-    fn note(&mut self, value: i64, offset: i64) {
-        self.0[self.bucket(value)] = offset;
-    }
-
-    fn last(&self, value: i64) -> i64 {
-        self.0[self.bucket(value)]
-    }
-}
-
-/// The changes of the log up to a version.
-struct Invalidations {
-    /// The version up to which the log was followed.
-    to: StoreVersion,
-    /// The offset of each path's last new event, in one table for each `HeadIndex`.
-    added: [LastChanges; 4],
-    /// The offset at which each event was removed, by its `id_order`.
-    removed: LastChanges,
-}
-
-impl Invalidations {
-    /// Begins at a version. Earlier changes are unknown, so every bucket counts as changed at that version.
-    fn new(to: StoreVersion, buckets: usize) -> Self {
-        let changes = || LastChanges(vec![to.offset; buckets].into());
-        Self {
-            to,
-            added: std::array::from_fn(|_| changes()),
-            removed: changes(),
-        }
-    }
-
-    fn note(&mut self, change: &Change, secret: Secret) {
-        match change {
-            Change::Removed(removal) => self.removed.note(id_order(removal.id), removal.offset),
-            Change::Accepted(Accepted {
-                offset: Some(offset),
-                event,
-            }) => {
-                for path in Path::all_of(event, secret) {
-                    self.added[path.index as usize].note(path.number(), *offset);
-                }
-            }
-            // An event without an offset is ephemeral, and is in no index.
-            Change::Accepted(_) => {}
-        }
-    }
-
-    /// Returns the offset of each path's last new event. The look-ups have their own loop so that their CPU
-    /// cache misses overlap.
-    fn last_added(&self, request: &HeadRequest) -> Vec<i64> {
-        let added = &self.added[request.index as usize];
-        let mut offsets = Vec::with_capacity(request.values.len() * request.kinds.len());
-        for &value in &request.values {
-            offsets.extend(request.paths_of(value).map(|path| added.last(path.number())));
-        }
-        offsets
-    }
-
-    /// Merges the heads, newest first and without duplicates. A head that yields a removed event is a miss.
-    ///
-    /// Each key that is looked at uses up one of `steps`.
-    fn newest(
-        &self,
-        heads: &[(Path, &Head)],
-        request: &HeadRequest,
-        steps: &mut usize,
-    ) -> Result<Vec<Key>, CacheMiss> {
-        // The heap has each head's next key, with the index of that head and the key's position in it.
-        let entry = |number: usize, position: usize| {
-            let key = heads[number].1.keys.get(position)?;
-            (key.time >= request.since).then_some((*key, number, position))
-        };
-        let first = |number: usize| entry(number, heads[number].1.newer_than(request.from));
-        let mut next: BinaryHeap<_> = (0..heads.len()).filter_map(first).collect();
-
-        let mut keys = Vec::new();
-        let mut outdated = Vec::new();
-        while keys.len() < request.limit
-            && let Some(mut newest) = next.peek_mut()
-        {
-            *steps = steps.checked_sub(1).ok_or(CacheMiss::Unsuited)?;
-            let (key, number, position) = *newest;
-            let (path, head) = &heads[number];
-            let is_stored = self.removed.last(key.id_order) <= head.read.offset;
-            if !is_stored {
-                outdated.push(*path);
-            } else if keys.last() != Some(&key) {
-                keys.push(key);
-            }
-
-            if is_stored && let Some(older) = entry(number, position + 1) {
-                *newest = older;
-            } else {
-                PeekMut::pop(newest);
-            }
-        }
-
-        if outdated.is_empty() {
-            Ok(keys)
-        } else {
-            Err(CacheMiss::Unknown(outdated))
-        }
-    }
 }
 
 impl Head {
@@ -383,7 +276,7 @@ impl HeadCache {
         self.known.insert((index, value), heads.into());
     }
 
-    /// Answers each request from the cache. All answers are as of the returned version, which is `None` if the log is
+    /// Serves each request from the cache. All results are as of the returned version, which is `None` if the log is
     /// not being followed.
     pub(crate) fn merge(
         &self,
@@ -401,7 +294,7 @@ impl HeadCache {
         )
     }
 
-    /// Checks that `found`, which `merge` returned at version `then`, still answers `requests`. If so, returns the
+    /// Checks that `found`, which `merge` returned at version `then`, is still the result of `requests`. If so, returns the
     /// cache's current version. This is cheaper than merging again.
     pub(crate) fn confirm(
         &self,
@@ -423,7 +316,7 @@ impl HeadCache {
         (added.chain(removed).max() <= Some(then.offset)).then_some(log.to)
     }
 
-    /// Answers one request from the heads, if all of them are valid and long enough.
+    /// Serves one request from the heads, if all of them are valid and long enough.
     fn keys(
         &self,
         log: &Invalidations,
@@ -455,7 +348,7 @@ impl HeadCache {
                     .map(|position| &own[position].1);
                 match head
                     .ok()
-                    .filter(|head| log.to.includes(head.read) && added <= head.read.offset)
+                    .filter(|head| log.to.includes(head.read_at) && added <= head.read_at.offset)
                 {
                     Some(head) if head.keys.is_empty() && head.end == EXHAUSTED => {}
                     Some(head) => heads.push((path, head)),
@@ -469,10 +362,7 @@ impl HeadCache {
 
         let keys = log.newest(&heads, request, steps)?;
         // The result ends at its last key if it has reached the limit, and otherwise just below `since`.
-        let before_since = request
-            .since
-            .checked_sub(1)
-            .map_or(EXHAUSTED, |time| (time, i64::MAX));
+        let before_since = request.since.checked_sub(1).map_or(EXHAUSTED, SortKey::top_of);
         let end = keys
             .get(request.limit - 1)
             .map_or(before_since, |key| sort_key(*key));
@@ -494,6 +384,8 @@ impl HeadCache {
 mod tests {
     use esker_events_api::{Reason, Removal};
     use esker_nostr::Keys;
+
+    use esker_events_api::Accepted;
 
     use super::*;
 
@@ -523,7 +415,7 @@ mod tests {
             index: HeadIndex::Authors,
             values: vec![keys::author(own.pubkey())],
             kinds: vec![Some(1)],
-            from: (i64::MAX, i64::MAX),
+            from: SortKey::top_of(i64::MAX),
             since: 0,
             limit: 10,
             wants_every_event: false,
@@ -543,7 +435,7 @@ mod tests {
                 vec![(
                     Some(1),
                     Head {
-                        read,
+                        read_at: read,
                         keys,
                         end: EXHAUSTED,
                     },
@@ -577,7 +469,7 @@ mod tests {
             seq: time,
         });
         let head = Head {
-            read,
+            read_at: read,
             keys: keys.collect(),
             end: EXHAUSTED,
         };
@@ -588,7 +480,7 @@ mod tests {
             index: HeadIndex::Tags,
             values: (0..30).collect(),
             kinds: vec![Some(1)],
-            from: (500, 0),
+            from: SortKey::new(500, 0),
             since: 0,
             limit: 500,
             wants_every_event: false,

@@ -1,14 +1,8 @@
 //! Adds optional indexes, and builds them from the newest event back to the oldest (STORE-I01). On PostgreSQL, only
 //! tags with long names are optional.
 //!
-//! The column `event_log.indexes` holds the *states*: which optional indexes exist, and how far back each is built.
-//! They change only under the write lock, in the same transaction as the index rows.
-//!
-//! A state is an offset in the change log: the events up to that offset still lack the index's rows.
-//! `IndexStates::unbuilt` is the highest such offset, or 0 once all indexes are complete. A *long* name is one that is
-//! not a single letter. An event's offset is its column `seq`.
-//!
-//! The *write lock* is the lock on the only row of `event_log`.
+//! The column `event_log.indexes` holds the [`IndexStates`]. They change only under the write lock, in the same
+//! transaction as the index rows.
 
 use esker_db_postgres::{Error, HeldTransaction};
 use esker_events_api::{Indexes, indexes::IndexStates};
@@ -19,7 +13,8 @@ use crate::{
     log::only_row,
     parameters::{Parameters, with},
     rows,
-    writing::{Writer, stored},
+    shared::SharedState,
+    writing::stored,
 };
 
 const READ: &str = "SELECT indexes, last_offset FROM {schema}.event_log";
@@ -35,7 +30,7 @@ pub(crate) async fn read(transaction: &mut HeldTransaction) -> Result<IndexState
     ))
 }
 
-impl Writer {
+impl SharedState {
     /// The states and the newest offset, without a lock.
     async fn index_states(&self) -> Result<(IndexStates, i64), Error> {
         let rows = self.database.read(READ, &[]).await?;
@@ -47,7 +42,6 @@ impl Writer {
 
     /// Like [`index_states`](Self::index_states), but in a new transaction that excludes other writers.
     async fn lock_index_states(&self) -> Result<(HeldTransaction, IndexStates, i64), Error> {
-        // `BY_INDEX` has the settings that make the query planner use indexes.
         let mut transaction = self.database.begin_with(BY_INDEX).await?;
         let rows = transaction.query(&format!("{READ} FOR UPDATE"), &[]).await?;
         Ok((
@@ -80,16 +74,14 @@ impl Writer {
             let found = transaction
                 .query(UNBUILT, &[(&before.unbuilt(), Type::INT8)])
                 .await?;
-            // Events that fail their checksum are skipped, and noted in `self.damage`.
             let events = stored::events(&found, &self.damage)?;
 
             // This step indexes all events down to the oldest one found, so the states drop to the offset below it. If
             // none was found, they drop to 0, and the build is complete.
             let after = before.built_after(found.last().map_or(0, |row| row.get::<_, i64>(0) - 1));
 
-            // Collect the index rows that each event has under the new states but not under the old. `self.secret` is
-            // the store's key for the hashes in those rows. `false` leaves out the extra row of a request to vanish
-            // (NIP-62), which does not depend on the states.
+            // Collect the index rows that each event has under the new states but not under the old. `false` leaves out
+            // the extra row of a request to vanish, which does not depend on the states.
             let mut added = Vec::new();
             for (seq, event) in &events {
                 let existing = rows::of(event, *seq, (self.secret, &before), false);
@@ -100,8 +92,6 @@ impl Writer {
                 );
             }
 
-            // Each part is an `INSERT` into one table. `with` joins them in a `WITH` clause, and an empty `SELECT`
-            // completes the statement.
             let mut parameters = Parameters::default();
             let parts = rows::insert(&added, &mut parameters);
             if !parts.is_empty() {

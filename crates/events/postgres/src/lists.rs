@@ -2,8 +2,7 @@
 //! hundreds, and a row for each would take half of the time of all writes. The server deletes the row with
 //! its event.
 //!
-//! Such a row is called a *list*. Its array `entries` has a 64-bit hash, or *key*, for each tag. `seq` is the event's
-//! offset in the change log, and `time` and `id_order` are its sort key.
+//! Such a row is called a *list*. Its array `entries` has a lookup key for each tag.
 
 use esker_events_api::keys::{Key, Secret};
 use esker_nostr::{Event, EventFields as _, kind};
@@ -11,8 +10,6 @@ use esker_nostr::{Event, EventFields as _, kind};
 use crate::parameters::{Parameters, rows_of};
 
 /// The key of each tag of a replaceable event, combined with the kind. Other events have no entries.
-///
-/// `secret` seeds the hash, and `secret.tags` returns the keys of the event's tags.
 pub(crate) fn entries(event: &Event, secret: Secret) -> Vec<i64> {
     if !kind::is_replaceable(event.kind()) {
         return Vec::new();

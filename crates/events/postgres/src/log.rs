@@ -1,34 +1,27 @@
 //! The change log: the events themselves, and a row for each removal. One counter numbers both.
 //!
-//! That number is the change's *offset*, in the column `seq`. The counter is in the only row of `event_log`. The
-//! *epoch* identifies the log, so that a position from another store is recognised. Old removals are *forgotten*, and a
-//! reader that still needs them must start again.
+//! The counter is in the only row of `event_log`. Old removals are *forgotten*, and a reader that still needs them must
+//! start again.
 //!
-//! A reader's `LogPosition` has the epoch and two offsets: the reader needs the events after `offset`, and the removals
+//! A reader's [`LogPosition`] has the epoch and two offsets: the reader needs the events after `offset`, and the removals
 //! after `removals_after`. A new reader never saw the events that were removed before it began, so it starts with
 //! `offset` at 0 and `removals_after` at the log's end. Once `offset` has caught up, the two advance together.
-//!
-//! A *fail-over* replaces the server by a standby, which may lack the last commits. The log is then *resumed*: its
-//! offsets *jump* ahead, past any that were lost, so that none is used twice (`fail_over.rs`).
-//!
-//! A *consumer* is a reader that saves its position under a name. A reader can also save a *state*: opaque bytes under
-//! a name, which are unrelated to `LogState`. *Observers* are the callbacks in this process that receive each commit's
-//! changes. The `Writer` is the state that a store's writes and reads share. The reads of changes take it for its
-//! `database`, and for `damage`, its record of the events that have failed their checksum.
+
+mod readers;
 
 use std::time::Duration;
 
-use esker_db_postgres::{Database, Error, HeldTransaction, Planner, read_promptly};
+use esker_db_postgres::{Database, Error, Planner, read_promptly};
 use esker_events_api::{
     Accepted, Change, Gap, LogPage, LogPosition, PageLimits, Reason, Removal, damage::Damage,
 };
 use esker_nostr::{EventFields, EventId, kind};
 use tokio_postgres::{Row, types::Type};
 
-use crate::{
-    fail_over,
-    writing::{Writer, stored},
+pub(crate) use self::readers::{
+    REMOVE_STATE, SAVE_STATE, forget_consumer, position_of, save_position, save_state, state_of, states_after,
 };
+use crate::{fail_over, shared::SharedState, writing::stored};
 
 /// Selects the columns of a [`LogState`], and whether the server has failed over since the log was last resumed. A
 /// fail-over changes the server's `timeline()`.
@@ -67,25 +60,16 @@ fn next_changes(changes: &str) -> String {
     )
 }
 
+// Columns of `next_changes`. Only a removal has an id and a reason.
+const SEQ: usize = 3;
+const REMOVED_ID: usize = 4;
+const REASON: usize = 5;
+
 /// The events at the offsets `$1`, as many as it takes to reach `$2` bytes.
 const ACCEPTED_AT: &str = "SELECT seq, json, checksum FROM (SELECT k.seq, e.json, e.checksum, coalesce(sum(octet_length(e.json)) OVER \
     (ORDER BY k.seq ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING), 0) AS bytes_before \
     FROM unnest($1) k (seq) CROSS JOIN LATERAL (SELECT json, checksum FROM {schema}.events WHERE seq = k.seq LIMIT 1) e) found \
     WHERE bytes_before < $2 ORDER BY seq";
-
-const POSITION_OF: &str = "SELECT position FROM {schema}.event_consumers WHERE name = $1";
-
-/// Saves a position, unless the saved one is in the same log and not earlier. The row is locked before the comparison.
-const SAVE_POSITION: &str = "INSERT INTO {schema}.event_consumers (name, epoch, last_offset, position) VALUES ($1, $2, $3, $4) \
-    ON CONFLICT (name) DO UPDATE SET epoch = excluded.epoch, last_offset = excluded.last_offset, position = excluded.position \
-    WHERE event_consumers.epoch <> excluded.epoch OR event_consumers.last_offset < excluded.last_offset";
-
-const FORGET_CONSUMER: &str = "DELETE FROM {schema}.event_consumers WHERE name = $1 RETURNING 1";
-
-const STATE_OF: &str = "SELECT state FROM {schema}.event_reader_states WHERE name = $1";
-pub(crate) const SAVE_STATE: &str = "INSERT INTO {schema}.event_reader_states VALUES ($1, $2) \
-    ON CONFLICT (name) DO UPDATE SET state = excluded.state";
-pub(crate) const REMOVE_STATE: &str = "DELETE FROM {schema}.event_reader_states WHERE name = $1";
 
 /// The state of the log.
 pub(crate) struct LogState {
@@ -127,10 +111,10 @@ pub(crate) fn only_row(rows: &[Row]) -> Result<&Row, Error> {
 /// Reads the log's state. After a fail-over, it first resumes the log, so that no reader is ahead of its end.
 pub(crate) async fn state(database: &Database) -> Result<LogState, Error> {
     let mut rows = read_row(database, STATE).await?;
-    // Column 4 is true after a fail-over. `resume` takes an offset that the caller has seen, so that the jump goes past
-    // it. This caller has seen none, and passes 0. Resuming fails for a database role that may only read, and the next
-    // write then resumes the log.
-    if only_row(&rows)?.get(4) && fail_over::resume(database, 0).await.is_ok() {
+    let has_failed_over: bool = only_row(&rows)?.get(4);
+    // This caller has seen no offset that the jump must pass. Resuming fails for a database role that may only read, and
+    // the next write then resumes the log.
+    if has_failed_over && fail_over::resume(database, 0).await.is_ok() {
         rows = read_row(database, STATE).await?;
     }
     LogState::of(&rows)
@@ -153,16 +137,26 @@ pub(crate) struct ChangePage {
     pub(crate) up_to: i64,
 }
 
-/// Reads the events after the offset `after` and the removals after `removals_after`, up to `until`. Without
-/// `removals_after`, removals are left out. `changes_sql` is the fragment for `next_changes`.
+/// The offsets of the changes to read.
+#[derive(Clone, Copy)]
+struct ChangeRange {
+    events_after: i64,
+    /// `None` leaves out the removals.
+    removals_after: Option<i64>,
+    until: i64,
+}
+
+/// Reads the first changes of a range. `changes_sql` is the fragment for `next_changes`.
 ///
 /// Events that fail their checksum are skipped, and recorded in `damage`.
 async fn read_changes(
-    Writer { database, damage, .. }: &Writer,
+    SharedState { database, damage, .. }: &SharedState,
     changes_sql: &str,
-    after: i64,
-    removals_after: Option<i64>,
-    until: i64,
+    ChangeRange {
+        events_after: after,
+        removals_after,
+        until,
+    }: ChangeRange,
     limits: PageLimits,
 ) -> Result<ChangePage, Error> {
     let to_bigint = |limit: usize| i64::try_from(limit.max(1)).unwrap_or(i64::MAX);
@@ -185,8 +179,8 @@ async fn read_changes(
         .await?;
 
     let state = LogState::of(&rows)?;
-    // Column 3 is `seq`, which is null in the row that has only the state.
-    let found = rows.iter().filter(|row| row.get::<_, Option<i64>>(3).is_some());
+    // The row that has only the state is no change.
+    let found = rows.iter().filter(|row| row.get::<_, Option<i64>>(SEQ).is_some());
     let changes = found
         .filter_map(|row| change(row, damage))
         .collect::<Result<Vec<_>, _>>()?;
@@ -212,13 +206,12 @@ fn json_bytes(rows: &[Row]) -> usize {
 /// Decodes a change, or returns `None` if it is damaged. A removal with an unknown reason counts as erased. This
 /// function reports neither that nor a damaged id, which the store's integrity check finds.
 fn change(row: &Row, damage: &Damage) -> Option<Result<Change, Error>> {
-    // The columns are those of `next_changes`: 3 is `seq`, 4 is `id`, and 5 is `reason`, which only a removal has.
-    let Some(reason) = row.get(5) else {
+    let Some(reason) = row.get(REASON) else {
         return accepted(row, damage);
     };
     Some(Ok(Change::Removed(Removal {
-        offset: row.get(3),
-        id: EventId(row.get::<_, &[u8]>(4).try_into().ok()?),
+        offset: row.get(SEQ),
+        id: EventId(row.get::<_, &[u8]>(REMOVED_ID).try_into().ok()?),
         reason: Reason::named(reason).unwrap_or(Reason::Erased),
         event: None,
     })))
@@ -234,37 +227,38 @@ fn accepted(row: &Row, damage: &Damage) -> Option<Result<Change, Error>> {
 
 /// Reads the next changes for observers, ephemeral events too.
 pub(crate) async fn changes_for_observers(
-    writer: &Writer,
+    shared: &SharedState,
     after: i64,
     until: i64,
 ) -> Result<ChangePage, Error> {
     // A standby cannot read unlogged tables.
-    let ephemeral = if writer.database.is_standby() {
+    let ephemeral = if shared.database.is_standby() {
         ""
     } else {
         EPHEMERAL
     };
     let changes = format!("{ACCEPTED_AND_REMOVED} {ephemeral}");
-    read_changes(writer, &changes, after, Some(after), until, PageLimits::default()).await
+    let range = ChangeRange {
+        events_after: after,
+        removals_after: Some(after),
+        until,
+    };
+    read_changes(shared, &changes, range, PageLimits::default()).await
 }
 
 /// Reads a page of the log for a reader at the position `after`, or from the beginning if that is `None`.
 pub(crate) async fn page(
-    writer: &Writer,
+    shared: &SharedState,
     after: Option<LogPosition>,
     limits: PageLimits,
 ) -> Result<LogPage, Error> {
     // A new reader begins at offset 0, and its first page has no removals.
-    let (offset, removals_after) =
-        after.map_or((0, None), |after| (after.offset(), Some(after.removals_after())));
-    let next = read_changes(
-        writer,
-        ACCEPTED_AND_REMOVED,
-        offset,
-        removals_after,
-        i64::MAX,
-        limits,
-    );
+    let range = ChangeRange {
+        events_after: after.map_or(0, |after| after.offset()),
+        removals_after: after.map(|after| after.removals_after()),
+        until: i64::MAX,
+    };
+    let next = read_changes(shared, ACCEPTED_AND_REMOVED, range, limits);
     let ChangePage {
         state: LogState {
             end,
@@ -276,19 +270,17 @@ pub(crate) async fn page(
         ..
     } = next.await?;
 
-    // A new reader gets its first position: `start` sets `offset` to 0, and `removals_after` to its second argument.
     let position = after.unwrap_or_else(|| LogPosition::start(end.epoch(), end.offset()));
 
     // `removals_after` is the higher of the position's two offsets. The position belongs to another log in three cases:
     // 1. Its epoch differs.
     // 2. It is beyond the end of the log.
-    // 3. It is among the offsets that a jump has skipped, so the reader has seen commits that were lost. `fork` queries
-    //    the recorded jumps, and returns `Some` for such a position. No jump has skipped an offset from `resumed_at`
-    //    on, so the comparison before the `&&` usually saves that query.
+    // 3. It is among the offsets that a jump has skipped, so the reader has seen commits that were lost. No jump has
+    //    skipped an offset from `resumed_at` on, so that comparison usually saves the query of `fork`.
     if position.epoch() != end.epoch()
         || position.removals_after() > end.offset()
         || position.removals_after() < resumed_at
-            && fail_over::fork(&writer.database, position).await?.is_some()
+            && fail_over::fork(&shared.database, position).await?.is_some()
     {
         return Ok(LogPage::StartAgain(Gap::OtherLog));
     }
@@ -305,7 +297,7 @@ pub(crate) async fn page(
 
 /// Reads the stored events at `offsets`, and stops once their JSON reaches `bytes`.
 pub(crate) async fn accepted_at(
-    writer: &Writer,
+    shared: &SharedState,
     mut offsets: Vec<i64>,
     bytes: usize,
 ) -> Result<Vec<Change>, Error> {
@@ -314,11 +306,11 @@ pub(crate) async fn accepted_at(
     loop {
         let max_bytes = i64::try_from(bytes_left).unwrap_or(i64::MAX);
         let parameters = [(&offsets as _, Type::INT8_ARRAY), (&max_bytes as _, Type::INT8)];
-        let rows = writer
+        let rows = shared
             .database
             .read_planned(Planner::ByIndex, Duration::MAX, ACCEPTED_AT, &parameters)
             .await?;
-        let intact = rows.iter().filter_map(|row| accepted(row, &writer.damage));
+        let intact = rows.iter().filter_map(|row| accepted(row, &shared.damage));
         let mut intact = intact.collect::<Result<Vec<_>, _>>()?;
 
         // Damaged events do not count towards `bytes`, so another query makes up for them.
@@ -331,81 +323,6 @@ pub(crate) async fn accepted_at(
         let Some(last) = last else { return Ok(found) };
         offsets.retain(|offset| *offset > last.get("seq"));
     }
-}
-
-/// The saved position of a consumer.
-pub(crate) async fn position_of(database: &Database, consumer: &str) -> Result<Option<LogPosition>, Error> {
-    let rows = database.read(POSITION_OF, &[(&consumer, Type::TEXT)]).await?;
-    let parse = |row: &Row| row.get::<_, &str>(0).parse();
-    let damaged = |error| Error::Damaged(format!("the position of the consumer {consumer:?}: {error}"));
-    let saved: Option<LogPosition> = rows.first().map(parse).transpose().map_err(damaged)?;
-    let Some(saved) = saved else { return Ok(None) };
-
-    // An epoch includes the table's OID in its low 32 bits, and restoring a dump changes the OID. If the high bits
-    // agree, the position is thus from this log, or was restored together with it, and is valid in either case.
-    // `in_copy` keeps its offsets and gives it the present epoch.
-    let epoch = end(database).await?.epoch();
-    Ok(Some(if (saved.epoch() ^ epoch) >> u32::BITS == 0 {
-        saved.in_copy(epoch)
-    } else {
-        saved
-    }))
-}
-
-/// Saves a consumer's position, unless it has saved a later one.
-pub(crate) async fn save_position(
-    transaction: &mut HeldTransaction,
-    consumer: &str,
-    position: LogPosition,
-) -> Result<(), Error> {
-    let epoch = position.epoch().cast_signed();
-    let offset = position.offset();
-    let text = position.to_string();
-    let parameters = [
-        (&consumer as _, Type::TEXT),
-        (&epoch as _, Type::INT8),
-        (&offset as _, Type::INT8),
-        (&text as _, Type::TEXT),
-    ];
-    transaction.query(SAVE_POSITION, &parameters).await.map(drop)
-}
-
-/// Forgets a consumer, and returns whether it existed.
-pub(crate) async fn forget_consumer(database: &Database, consumer: &str) -> Result<bool, Error> {
-    let forgotten = database
-        .write(FORGET_CONSUMER, &[(&consumer, Type::TEXT)])
-        .await?;
-    Ok(!forgotten.is_empty())
-}
-
-/// The saved state of a reader.
-pub(crate) async fn state_of(database: &Database, name: &str) -> Result<Option<Vec<u8>>, Error> {
-    let rows = database.read(STATE_OF, &[(&name, Type::TEXT)]).await?;
-    Ok(rows.first().map(|row| row.get(0)))
-}
-
-/// Returns a page of the readers' states whose names start with `prefix` and sort after `after`. The prefix
-/// cannot be a range, because the database's collation may sort other names between them.
-pub(crate) async fn states_after(
-    database: &Database,
-    prefix: &str,
-    after: &str,
-) -> Result<esker_events_api::States, Error> {
-    let next = "SELECT name, state FROM {schema}.event_reader_states WHERE starts_with(name, $1) AND name > $2 ORDER BY name LIMIT 100";
-    let rows = database
-        .read(next, &[(&prefix, Type::TEXT), (&after, Type::TEXT)])
-        .await?;
-    Ok(rows.iter().map(|row| (row.get(0), row.get(1))).collect())
-}
-
-/// Saves or removes the state of a reader.
-pub(crate) async fn save_state(database: &Database, name: &str, state: Option<&[u8]>) -> Result<(), Error> {
-    let name = (&name as _, Type::TEXT);
-    let saved = match state {
-        Some(state) => database.write(SAVE_STATE, &[name, (&state, Type::BYTEA)]).await,
-        None => database.write(REMOVE_STATE, &[name]).await,
-    };
-    saved.map(drop)
 }
 
 #[cfg(test)]

@@ -1,18 +1,13 @@
 //! Delivers the commits of other processes to this one's observers and caches, in offset order.
 //!
-//! Several relays share one database, and each follows its change log, in which an *offset* numbers each change.
-//! *Observers* are callbacks that receive the changes. A *wake* is a notification without data that says to read the
-//! log again. The *head cache* (`heads`) has index rows, which new changes invalidate.
-//!
-//! A *fail-over* promotes a standby server, which may lack the newest commits. The log then skips ahead to the offset
-//! `resumed_at`, so that the offsets of lost commits are never used again. This is the *jump*.
+//! Several relays share one database. Each follows its change log, and reads it again after a wake.
 //!
 //! The *known offset* is the newest one that was delivered. A mutex guards it. This process's own writes take that
 //! mutex too, which keeps all deliveries in order.
 
 use std::{sync::Weak, time::Duration};
 
-use crate::{fail_over, log, writing::Writer};
+use crate::{fail_over, log, shared::SharedState};
 use esker_db_api::RESERVED;
 use esker_db_postgres::{Channel, Error, WakeReceiver};
 
@@ -22,16 +17,16 @@ pub(crate) fn channel() -> Channel {
 }
 
 /// Follows the log until the store is dropped or closed. A wake may be lost, so this also polls at intervals.
-pub(crate) async fn follow(writer: Weak<Writer>, mut wakes: WakeReceiver, interval: Duration) {
+pub(crate) async fn follow(shared: Weak<SharedState>, mut wakes: WakeReceiver, interval: Duration) {
     while wakes.recv_timeout(interval).await.is_ok() {
-        let Some(writer) = writer.upgrade() else { return };
-        if let Err(error) = writer.catch_up().await {
+        let Some(shared) = shared.upgrade() else { return };
+        if let Err(error) = shared.catch_up().await {
             tracing::warn!(%error, "events from other relays will reach live subscribers late");
         }
     }
 }
 
-impl Writer {
+impl SharedState {
     /// Tells the observers of everything that was committed so far.
     pub(crate) async fn catch_up(&self) -> Result<(), Error> {
         let seen = *self.lock_known_offset().await;
@@ -61,7 +56,6 @@ impl Writer {
 
     /// Delivers the next page of changes up to `until`, and advances `known`, the newest delivered offset.
     pub(crate) async fn deliver_next(&self, known: &mut i64, until: i64) -> Result<(), Error> {
-        // `followed` is `None` until a query has started the head cache.
         if !self.has_observers() && self.heads.followed().is_none() {
             // Nobody needs the changes, so they are skipped. If a query has started the head cache just now, the empty
             // range at `until` shows the cache that it has missed changes.

@@ -1,18 +1,7 @@
 //! The quarantine, and the events that are set aside as damaged (STORE-Q01 to Q03).
 //!
-//! The *quarantine* makes removals reversible: it keeps removed events in a table that no client's query reads, until
-//! they are restored or deleted. Its events are grouped into numbered *cases*. A case has the events of one ban, or of
-//! one removal that may be due to a wrong retention setting or clock. A *cursor* numbers the quarantined events, for
-//! reading a case in pages.
-//!
-//! The `Quarantine` trait has two further duties, which use other tables:
-//!
-//! - An event is *damaged* if its JSON fails its checksum. `stored::intact` returns `None` for such a
-//!   row, and records it in `writer.damage`. *Setting it aside* moves it to the table `damaged_events`.
-//! - A request to vanish (NIP-62) is *honoured* if this store applies it, and so blocks its author's events.
-//!
-//! `seq` is an event's offset in the store's change log. `check::begin(_, true)` begins a transaction that holds the
-//! store's write lock.
+//! The trait's two further duties use other tables: damaged events are set aside in `damaged_events`, and each honoured
+//! request to vanish has a row in `event_requests`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -76,8 +65,7 @@ const FIND: &str = "SELECT DISTINCT ON (cursor) cursor, id, json FROM (\
 const VERSIONS: &str =
     "SELECT cursor, id, json FROM {schema}.event_quarantine WHERE owner = $1 AND case_number + 0 = -1";
 
-/// Finds a quarantined event of the owner `$1` that was created by the time `$2`. An event's *owner* is the key that
-/// may delete it.
+/// Finds a quarantined event of the owner `$1` that was created by the time `$2`.
 const HAS_EVENTS: &str =
     "SELECT FROM {schema}.event_quarantine WHERE owner = $1 AND time <= $2 AND case_number <> -1 LIMIT 1";
 
@@ -92,19 +80,16 @@ impl PostgresStore {
 }
 
 impl Quarantine for PostgresStore {
-    /// Moves stored events into a case, and returns how many it moved.
     fn hold(&self, case: i64, ids: Vec<EventId>) -> BoxFuture<'_, Result<u64, Error>> {
-        self.write(move |writer| async move { writer.hold(case, ids).await })
+        self.write(move |shared| async move { shared.hold(case, ids).await })
     }
 
-    /// Adds the events of another store's quarantine to a case.
     fn put(&self, case: i64, events: Vec<Arc<Event>>) -> BoxFuture<'_, Result<(), Error>> {
-        self.write(move |writer| async move { writer.put(case, &events).await })
+        self.write(move |shared| async move { shared.put(case, &events).await })
     }
 
-    /// Takes events out of their cases, to restore, move or delete them. Returns how many reached the destination.
     fn release(&self, ids: Vec<EventId>, to: Destination) -> BoxFuture<'_, Result<u64, Error>> {
-        self.write(move |writer| async move { writer.release(&ids, to).await })
+        self.write(move |shared| async move { shared.release(&ids, to).await })
     }
 
     fn cases(&self) -> BoxFuture<'_, Result<Vec<Case>, Error>> {
@@ -127,7 +112,7 @@ impl Quarantine for PostgresStore {
                 .await?;
             let intact = rows
                 .iter()
-                .filter_map(|row| stored::intact(row, &self.writer.damage));
+                .filter_map(|row| stored::intact(row, &self.shared.damage));
             Ok(intact.map(|json| Canonical::new(&json).id()).collect())
         })
     }
@@ -162,7 +147,7 @@ impl Quarantine for PostgresStore {
     }
 
     fn keep_versions(&self, rule: &Arc<VersionRule>) {
-        self.writer.version_rules.add(rule);
+        self.shared.version_rules.add(rule);
     }
 
     fn versions(&self, author: PublicKey) -> BoxFuture<'_, Result<Vec<Held>, Error>> {
@@ -173,12 +158,11 @@ impl Quarantine for PostgresStore {
         })
     }
 
-    /// Returns the offset and the first bytes of each known damaged event that is not set aside yet.
     fn damaged(&self) -> BoxFuture<'_, Result<Vec<(i64, Bytes)>, Error>> {
         Box::pin(async move {
             // `damage` has the damaged events that this process has met. Drop those that any process has set aside
             // since.
-            let damage = &self.writer.damage;
+            let damage = &self.shared.damage;
             let offsets: Vec<i64> = damage.list().iter().map(|(offset, _)| *offset).collect();
             if !offsets.is_empty() {
                 let aside = self
@@ -203,12 +187,12 @@ impl Quarantine for PostgresStore {
         author: PublicKey,
         created_at: i64,
     ) -> BoxFuture<'_, Result<(), Error>> {
-        self.write(move |writer| async move {
+        self.write(move |shared| async move {
             let row = [keys::author(author), EVERYTHING, created_at, offset];
             let parameters = row
                 .each_ref()
                 .map(|value| -> Parameter<'_> { (value, Type::INT8) });
-            check::begin(&writer, true)
+            check::begin(&shared, true)
                 .await?
                 .commit_with(HONOUR, &parameters)
                 .await?;
@@ -217,8 +201,8 @@ impl Quarantine for PostgresStore {
     }
 
     fn set_aside(&self, offsets: Vec<i64>) -> BoxFuture<'_, Result<u64, Error>> {
-        self.write(move |writer| async move {
-            let mut transaction = check::begin(&writer, true).await?;
+        self.write(move |shared| async move {
+            let mut transaction = check::begin(&shared, true).await?;
 
             // The events are read again under the lock, so that no intact one is set aside.
             let rows = transaction
@@ -226,7 +210,7 @@ impl Quarantine for PostgresStore {
                 .await?;
             let damaged = rows
                 .iter()
-                .filter(|row| stored::intact(row, &writer.damage).is_none());
+                .filter(|row| stored::intact(row, &shared.damage).is_none());
             let offsets: Vec<i64> = damaged.map(|row| row.get(0)).collect();
 
             let moved = transaction

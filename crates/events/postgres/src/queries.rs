@@ -8,9 +8,7 @@
 //!
 //! # Order
 //!
-//! An event's *sort key* is its time and a number made from the first 64 bits of its id. Scans run from the greatest
-//! sort key down, so the newest event comes first. A `Key` is a sort key with the event's *offset* (`seq`) in the
-//! change log. The query's cursor holds a *position*, which is a time and a whole id.
+//! Scans go from the greatest [sort key](crate::heads::SortKey) down, so the newest event comes first.
 //!
 //! Every scan has a limit, so the scans of a round stop at different sort keys. A round returns events only
 //! as far as the scans of all unfinished filters have read. Otherwise the cursor could skip an event. For example, if
@@ -18,20 +16,8 @@
 //!
 //! The statements share no snapshot. Instead, the first round fixes an offset (`as_of`), and all rounds
 //! ignore the events that were stored after it.
-//!
-//! # Scans
-//!
-//! - A *plan* is a set of index scans that together find all matches of a filter.
-//! - A *path* is the range of an index under one author, tag or id and one kind. Its *head* is its newest rows, which
-//!   the head cache keeps in memory.
-//! - A *feed scan* serves a filter with many authors by reading the newest events of each kind, instead of seeking to
-//!   each author. It gives up early if too few of those events are by the authors.
-//! - Each index has two *halves*: one for the events of rooms (NIP-29 groups), which are said to have an *audience*,
-//!   and one for the other, *public* events. The rooms' half stores times shifted below all public ones.
-//!   `Key::in_order` and `created_at` undo that shift.
-//!
-//! A `Source` is the connection that runs the statements. Its result columns count from 1.
 
+mod candidates;
 mod counting;
 mod head_loader;
 mod head_statements;
@@ -44,33 +30,28 @@ mod source;
 mod store_version;
 mod texts;
 
-use std::{cmp::Reverse, convert::Infallible};
+use std::convert::Infallible;
 
 use bytes::Bytes;
 use esker_db_postgres::Error;
 use esker_events_api::{
     Progress,
     admission::position,
-    audience::{Half, Reach, Reaches, created_at},
-    indexes::IndexStates,
+    audience::{Half, Reach, Reaches},
     keys::Key,
     recent::Stored,
 };
 use esker_nostr::{Canonical, EventFields, Filter};
 
+use self::candidates::Candidates;
 pub(crate) use self::{
     source::Source,
     store_version::{RouteRequest, VersionRequest},
 };
 use crate::{
-    heads::{EXHAUSTED, HeadRequest, SortKey, sort_key},
+    heads::{EXHAUSTED, sort_key},
     parameters::Parameters,
-    queries::{
-        index_scan::{IndexScan, Range},
-        plan::plans,
-        source::read_keys,
-    },
-    writing::Writer,
+    shared::SharedState,
 };
 
 /// The most that one round should return.
@@ -98,15 +79,14 @@ pub(crate) struct Round {
     pub(crate) more: bool,
 }
 
-/// Runs one query round by round, and adapts the size of its statements to the share of candidates that
+/// Executes one query round by round, and adapts the size of its statements to the share of candidates that
 /// match.
 pub(crate) struct QueryExecutor<'w> {
     /// The cursor: the position that was reached, and the number of events that each filter may still return.
     pub(crate) progress: Progress,
     /// For each filter, whether it covers public events, and which rooms.
     pub(crate) reach: Reaches,
-    /// The state that all calls on this store share, such as its database and its caches.
-    writer: &'w Writer,
+    shared: &'w SharedState,
     /// Events that expire at this time or before are hidden.
     expired_by: Option<i64>,
     /// The candidates to read for each event that is wanted. It grows while few of them match.
@@ -117,9 +97,9 @@ pub(crate) struct QueryExecutor<'w> {
     /// that a round cannot get past them.
     tie_factor: usize,
     /// True until a round returns too few events. Until then, filters with many authors use
-    /// [`IndexScan::feed`].
+    /// a [feed scan](index_scan::IndexScan::feed).
     tries_feed_scan: bool,
-    /// True until the head cache fails to answer this query.
+    /// True until the head cache fails to serve this query.
     uses_heads: bool,
 }
 
@@ -129,20 +109,12 @@ const MAX_CANDIDATES: usize = 2048;
 const SPARE_CANDIDATES: usize = 8;
 /// The most bytes of JSON that a round asks for.
 const MAX_BYTES: usize = 4 << 20;
-/// To compare a filter's plans, the server counts at most this many rows of each scan.
-const PROBE_ROWS: usize = 1000;
-/// The most paths of a query that are merged from heads.
-const MAX_PATHS: usize = 8192;
-/// If some scans of a round need the server anyway, the remaining scans use the head cache only if they have more paths
-/// than this.
-const FEW_PATHS: usize = 32;
-
 /// A query for the newest offset, without the `SELECT` that `Source::select` adds.
 const NEWEST_OFFSET: &str = "last_offset FROM {schema}.event_log";
 
 impl<'w> QueryExecutor<'w> {
     /// Creates an executor that continues the query from `progress`.
-    pub(crate) fn new(writer: &'w Writer, progress: Progress, expired_by: Option<i64>) -> Self {
+    pub(crate) fn new(shared: &'w SharedState, progress: Progress, expired_by: Option<i64>) -> Self {
         // A scan by author or tag without kinds is expensive to repeat. It also finds events of private kinds, which a
         // reader sees only as their author or recipient. So such a query starts with twice the candidates.
         let meets_private_kinds = |filter: &Filter| {
@@ -155,14 +127,13 @@ impl<'w> QueryExecutor<'w> {
             overfetch: 1 + usize::from(progress.filters.iter().any(meets_private_kinds)),
             progress,
             reach: Reaches::default(),
-            writer,
+            shared,
             expired_by,
             spare: 0,
             tie_factor: 1,
             tries_feed_scan: true,
-            // A head is validated by the store's *generation*, a number that changes when rows may have changed without
-            // a log entry, as after a crash. A standby server cannot read that number.
-            uses_heads: writer.uses_heads && !writer.database.is_standby(),
+            // A head is validated by the store's generation, which a standby server cannot read.
+            uses_heads: shared.uses_heads && !shared.database.is_standby(),
         }
     }
 
@@ -173,7 +144,7 @@ impl<'w> QueryExecutor<'w> {
         wanted: RoundLimits,
     ) -> Result<Round, Error> {
         let mut round = Round::default();
-        let knew_audiences = self.writer.knows_audiences();
+        let knew_audiences = self.shared.knows_audiences();
         let Some(candidates) = self.candidates(source, wanted).await? else {
             // No filter can match, but even an empty result must report its offset.
             if self.progress.as_of.is_none() {
@@ -183,9 +154,9 @@ impl<'w> QueryExecutor<'w> {
             return Ok(round);
         };
 
-        // The scans were planned for a store without rooms, but their result has just told `writer` that the store has
+        // The scans were planned for a store without rooms, but their result has just shown that the store has
         // some. The next round plans them again, for both halves.
-        if self.writer.knows_audiences() != knew_audiences {
+        if self.shared.knows_audiences() != knew_audiences {
             round.more = true;
             return Ok(round);
         }
@@ -218,11 +189,10 @@ impl<'w> QueryExecutor<'w> {
         Ok(round)
     }
 
-    /// The halves of the indexes that a filter scans. Each index keeps public events apart from those of
-    /// rooms.
+    /// The halves of the indexes that a filter scans.
     fn halves(&self, filter: usize) -> &'static [Half] {
         let Ok(halves) =
-            Reach::at(&self.reach, filter).halves(|| Ok::<_, Infallible>(self.writer.knows_audiences()));
+            Reach::at(&self.reach, filter).halves(|| Ok::<_, Infallible>(self.shared.knows_audiences()));
         halves
     }
 
@@ -230,158 +200,6 @@ impl<'w> QueryExecutor<'w> {
     fn scaled(&self, number: usize, most: usize) -> usize {
         let number = number.saturating_mul(self.overfetch).clamp(1, most);
         number.saturating_mul(self.tie_factor)
-    }
-
-    /// Finds the newest candidates of all filters. Returns `None` if every filter is finished.
-    async fn candidates(
-        &mut self,
-        source: &mut Source<'_>,
-        wanted: RoundLimits,
-    ) -> Result<Option<Candidates>, Error> {
-        let mut parts = Vec::new();
-        for (index, filter) in self.progress.filters.iter().enumerate() {
-            let range = Range::after(self.progress.after, filter.since, filter.until);
-            let Some(range) = range.filter(|_| self.progress.is_open(index)) else {
-                continue;
-            };
-
-            let remaining = usize::try_from(self.progress.remaining[index]).unwrap_or(usize::MAX);
-            // The extra candidate shows whether the result continues.
-            let limit = self.scaled(
-                wanted.events.min(remaining).saturating_add(self.spare),
-                MAX_CANDIDATES,
-            ) + 1;
-
-            for &half in self.halves(index) {
-                let Some(range) = range.within(half) else { continue };
-                // If the reader sees only some rooms, the planner gets those rooms as a further tag condition.
-                let narrowed = Reach::at(&self.reach, index).narrowed(filter, half);
-                let scans = self
-                    .cheapest_plan(source, narrowed.as_ref().unwrap_or(filter), range)
-                    .await?;
-
-                // A head holds a path's first rows, and public rows come before those of rooms. So heads serve the
-                // rooms' half only in three cases, in which the scan has no public rows to get past: the reader's rooms
-                // are its only author or tag condition, or the filter has ids, or it has the room tag `h`.
-                let starts_at_head = half != Half::Rooms
-                    || narrowed.is_some()
-                        && filter.authors.is_none()
-                        && filter.tags.is_empty()
-                        && filter.tags_all.is_empty()
-                    || filter.ids.is_some()
-                    || filter.tags.iter().any(|tag| tag.name == 'h');
-                parts.extend(scans.into_iter().map(|scan| FilterScan {
-                    filter: index,
-                    has_heads: starts_at_head && scan.has_heads(),
-                    scan,
-                    range,
-                    limit,
-                }));
-            }
-        }
-        if parts.is_empty() {
-            return Ok(None);
-        }
-
-        let mut candidates = Candidates {
-            newest_offset: i64::MAX,
-            ends: vec![None; self.progress.filters.len()],
-            ..Candidates::default()
-        };
-        let requests = self.head_requests(source, &mut parts);
-        // The head cache answers the first scans if it can, and the server runs the rest.
-        let mut rest = &parts[..];
-        if !requests.is_empty() {
-            let found = head_loader::keys(self.writer, source, &requests).await?;
-            self.uses_heads = found.is_some();
-            if let Some((newest_offset, keys)) = found {
-                candidates.newest_offset = newest_offset;
-                for (part, keys) in parts.iter().zip(keys) {
-                    candidates.add(part, keys, EXHAUSTED);
-                }
-                rest = &parts[requests.len()..];
-            }
-        }
-
-        if !rest.is_empty() {
-            self.scan(source, rest, &mut candidates).await?;
-        }
-
-        candidates
-            .keys
-            .sort_unstable_by_key(|key| Reverse(key.in_order()));
-        candidates.keys.dedup();
-        Ok(Some(candidates))
-    }
-
-    /// Moves the scans that the head cache should answer to the front, and returns their requests. A write
-    /// cannot use the cache, which lacks its uncommitted changes.
-    fn head_requests(&self, source: &Source<'_>, parts: &mut [FilterScan]) -> Vec<HeadRequest> {
-        parts.sort_by_key(|part| !part.has_heads);
-        let (cacheable, others) = parts.split_at(parts.partition_point(|part| part.has_heads));
-
-        let paths: usize = cacheable.iter().map(|part| part.scan.count_paths()).sum();
-        // `Lists` scans the tags of replaceable events. Even one such scan is worth caching, because it costs the
-        // server a search for each replaceable kind.
-        let has_lists = cacheable
-            .iter()
-            .any(|part| matches!(part.scan, IndexScan::Lists(..)));
-        let pays = paths <= MAX_PATHS && (others.is_empty() || paths > FEW_PATHS || has_lists);
-        if !self.uses_heads || !pays || matches!(source, Source::Write(_)) {
-            return Vec::new();
-        }
-
-        cacheable
-            .iter()
-            .filter_map(|part| part.scan.head_request(part.range, part.limit))
-            .collect()
-    }
-
-    /// Runs the scans on the server, all in one statement.
-    async fn scan(
-        &self,
-        source: &mut Source<'_>,
-        parts: &[FilterScan],
-        candidates: &mut Candidates,
-    ) -> Result<(), Error> {
-        let mut parameters = Parameters::default();
-        let mut scans = Vec::new();
-        for FilterScan {
-            scan, range, limit, ..
-        } in parts
-        {
-            let feed = self
-                .tries_feed_scan
-                .then(|| scan.feed(*range, *limit, &mut parameters));
-            let feed = feed.flatten();
-            candidates.used_feed_scan |= feed.is_some();
-            // An ordinary scan has the same columns as a feed scan. The two nulls stand for the sort key at which a
-            // feed scan has given up.
-            let keys = feed.unwrap_or_else(|| {
-                let newest = scan.newest(*range, *limit, &mut parameters);
-                format!(
-                    "SELECT array_agg(time), array_agg(id_order), array_agg(seq), NULL::bigint, NULL::bigint \
-                     FROM ({newest}) w"
-                )
-            });
-            scans.push(format!(
-                "SELECT {} AS scan_number, k.* FROM ({keys}) k",
-                scans.len()
-            ));
-        }
-
-        let scans = scans.join(" UNION ALL ");
-        let sql =
-            format!("l.last_offset, w.*, l.has_audiences FROM {{schema}}.event_log l CROSS JOIN ({scans}) w");
-        // Columns: 1 newest offset, 2 scan number, 3-5 keys, 6-7 end of a feed scan, 8 `has_audiences`.
-        for row in source.select(&sql, &parameters).await? {
-            let part = &parts[usize::try_from(row.get::<_, i32>(2)).unwrap_or_default()];
-            let end = row.get::<_, Option<i64>>(6).zip(row.get(7));
-            candidates.newest_offset = candidates.newest_offset.min(row.get(1));
-            self.writer.note_audiences(row.get(8));
-            candidates.add(part, read_keys(&row, 3).collect(), end.unwrap_or(EXHAUSTED));
-        }
-        Ok(())
     }
 
     /// Fetches the JSON of the first candidates, within the round's limits. An event that was removed
@@ -394,47 +212,7 @@ impl<'w> QueryExecutor<'w> {
     ) -> Result<Vec<Option<Stored>>, Error> {
         let most = self.scaled(wanted.events.saturating_add(self.spare), MAX_CANDIDATES) + 1;
         let keys = &keys[..keys.len().min(most)];
-        texts::of(self.writer, source, keys, self.scaled(wanted.bytes, MAX_BYTES)).await
-    }
-
-    /// Chooses the plan that has the fewest index rows in the range.
-    async fn cheapest_plan(
-        &self,
-        source: &mut Source<'_>,
-        filter: &Filter,
-        range: Range,
-    ) -> Result<Vec<IndexScan>, Error> {
-        let mut indexes = IndexStates::default();
-        if filter.long_names().next().is_some() {
-            // Tag names with more than one letter have optional indexes, which a plan can use only once they are built.
-            // Their states are not cached, because a fail-over can undo part of a build.
-            let rows = source
-                .select("indexes FROM {schema}.event_log", &Parameters::default())
-                .await?;
-            indexes = IndexStates::parse(rows.first().map_or("", |row| row.get(1)));
-        }
-
-        // `covered` leaves out the conditions on tags without a built index. `secret` is the key of the hash that turns
-        // tags into index values.
-        let mut plans = plans(&indexes.covered(filter), self.writer.secret);
-        if plans.len() == 1 {
-            return Ok(plans.swap_remove(0));
-        }
-
-        let mut parameters = Parameters::default();
-        // One statement counts the rows of all plans, with one column for each plan.
-        let mut counts = Vec::with_capacity(plans.len());
-        for plan in &plans {
-            let scans = plan
-                .iter()
-                .map(|scan| format!("({})", scan.count(range, PROBE_ROWS, &mut parameters)));
-            counts.push(scans.collect::<Vec<_>>().join(" + "));
-        }
-        let rows = source.select(&counts.join(", "), &parameters).await?;
-
-        let count = |plan: &usize| rows.first().map_or(0, |row| row.get::<_, i64>(plan + 1));
-        let best = (0..plans.len()).min_by_key(count).unwrap_or_default();
-        Ok(plans.swap_remove(best))
+        texts::of(self.shared, source, keys, self.scaled(wanted.bytes, MAX_BYTES)).await
     }
 
     /// Appends the matching candidates to `events`, in order, and advances the progress. `texts` has the JSON of the
@@ -520,41 +298,5 @@ impl<'w> QueryExecutor<'w> {
             .zip(stored.expires)
             .is_some_and(|(now, expires)| expires <= now);
         key.seq <= as_of && !is_hidden
-    }
-}
-
-/// A scan for one of the filters.
-struct FilterScan {
-    /// The index of the filter in the query.
-    filter: usize,
-    scan: IndexScan,
-    /// True if the head cache can answer the scan.
-    has_heads: bool,
-    range: Range,
-    limit: usize,
-}
-
-/// The candidates of one round.
-#[derive(Default)]
-struct Candidates {
-    /// The offset up to which both the cache and the server had seen all changes.
-    newest_offset: i64,
-    /// The newest first.
-    keys: Vec<Key>,
-    /// For each filter, the newest sort key at which one of its scans stopped. Candidates may be missing from that
-    /// key down. It is `EXHAUSTED` if the scans have read their whole ranges, and `None` for a finished filter.
-    ends: Vec<Option<SortKey>>,
-    /// True if some candidates come from [`IndexScan::feed`].
-    used_feed_scan: bool,
-}
-
-impl Candidates {
-    /// Adds the keys of a scan, and records where it stopped. A scan that has reached its limit stopped at its oldest
-    /// key. Any other stopped at `end`, which is `EXHAUSTED` (the lowest sort key) unless a feed scan gave up.
-    fn add(&mut self, part: &FilterScan, keys: Vec<Key>, end: SortKey) {
-        let oldest = keys.iter().min().filter(|_| keys.len() >= part.limit);
-        let (time, id_order) = oldest.map_or(end, |key| sort_key(*key));
-        self.ends[part.filter] = self.ends[part.filter].max(Some((created_at(time), id_order)));
-        self.keys.extend(keys);
     }
 }

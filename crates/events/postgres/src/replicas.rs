@@ -4,10 +4,6 @@
 //! A task checks each replica twice a second. That check only decides which replicas are worth asking. For
 //! correctness, each statement itself verifies that its server has the primary's log up to the needed offset. If a
 //! replica fails or is behind, the primary answers.
-//!
-//! The *log* is the store's change log, and an *offset* is a position in it. After a fail-over, its offsets *jump*
-//! ahead, past those of any lost commits. The *epoch* is a random number that identifies a log. A *handle* is a
-//! `Database`, the connections to one server. `Writer` is the state that a store's writes and queries share.
 
 use std::{
     pin::pin,
@@ -27,7 +23,7 @@ use tokio::{
 };
 use tokio_postgres::{Row, types::Type};
 
-use crate::{log, parameters::Parameters, writing::Writer};
+use crate::{log, parameters::Parameters, shared::SharedState};
 
 /// The time between two health checks of a replica.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -41,7 +37,7 @@ const CHECKS_BEHIND: u32 = 10;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(20);
 const CATCH_UP_POLL: Duration = Duration::from_millis(1);
 
-/// Selects a `LogEnd`, and whether the server is a standby. The table's OID is mixed into the epoch (`#` is XOR), so
+/// Selects a [`ServerLog`]. The table's OID is mixed into the epoch (`#` is XOR), so
 /// that a restored dump counts as another log.
 const END: &str =
     "SELECT epoch # tableoid::bigint, last_offset, resumed_at, pg_is_in_recovery() FROM {schema}.event_log";
@@ -55,6 +51,12 @@ pub(crate) struct LogEnd {
     pub(crate) offset: i64,
     /// The offset to which the log jumped after the last fail-over. It differs on a standby of another primary.
     pub(crate) resumed_at: i64,
+}
+
+/// A row of [`END`].
+struct ServerLog {
+    end: LogEnd,
+    is_standby: bool,
 }
 
 /// The read replicas of one open store.
@@ -79,20 +81,20 @@ pub(crate) struct Replica {
 
 impl Replicas {
     /// Registers a replica with the store's shared state, and spawns the task that connects to it and checks it.
-    pub(crate) fn add(writer: &Arc<Writer>, url: String) {
+    pub(crate) fn add(shared: &Arc<SharedState>, url: String) {
         let replica = Arc::new(Replica {
             database: watch::Sender::new(None),
             reached: AtomicI64::new(0),
             missed: AtomicI64::new(0),
         });
 
-        let mut list = writer
+        let mut list = shared
             .replicas
             .list
             .write()
             .unwrap_or_else(PoisonError::into_inner);
         list.push(Arc::clone(&replica));
-        tokio::spawn(replica.watch(list.len(), url, Arc::downgrade(writer)));
+        tokio::spawn(replica.watch(list.len(), url, Arc::downgrade(shared)));
     }
 
     /// True if some replica is worth asking.
@@ -163,40 +165,40 @@ impl Replica {
 
     /// Polls the replica until its log has reached the offset. The caller limits the time.
     async fn wait_for_offset(&self, database: &Database, offset: i64) -> Result<(), Error> {
-        while self.reached.load(Relaxed) < offset && self.read_end(database).await?.0.offset < offset {
+        while self.reached.load(Relaxed) < offset && self.read_log(database).await?.end.offset < offset {
             sleep(CATCH_UP_POLL).await;
         }
         Ok(())
     }
 
-    /// Reads the end of the replica's log and whether it is a standby, and updates `reached`.
-    async fn read_end(&self, database: &Database) -> Result<(LogEnd, bool), Error> {
-        let found = end_of(database).await?;
-        self.reached.store(found.0.offset, Relaxed);
+    /// Reads the state of the replica's log, and updates `reached`.
+    async fn read_log(&self, database: &Database) -> Result<ServerLog, Error> {
+        let found = log_of(database).await?;
+        self.reached.store(found.end.offset, Relaxed);
         Ok(found)
     }
 
     /// Connects, and keeps track of whether the replica can be used, until the store is dropped or closed.
     ///
     /// `number` identifies the replica in log messages.
-    async fn watch(self: Arc<Self>, number: usize, url: String, writer: Weak<Writer>) {
+    async fn watch(self: Arc<Self>, number: usize, url: String, shared: Weak<SharedState>) {
         // The state that was logged last, or `None` before the first check.
         let mut was_fine = None;
         let mut checks_behind = 0_u32;
         let mut backoff = RETRY;
 
-        let primary = || writer.upgrade().map(|writer| writer.database.clone());
+        let primary = || shared.upgrade().map(|shared| shared.database.clone());
         while let Some(primary) = primary().filter(|primary| !primary.is_closed()) {
-            let examined = self.examine(primary, &url).await;
+            let checked = self.check_health(primary, &url).await;
             // A failed check drops the handle, which ends its attempts to reconnect. The next check opens a new one.
-            self.database.send_replace(examined.clone().ok());
+            self.database.send_replace(checked.clone().ok());
 
             checks_behind = if self.is_usable() {
                 0
             } else {
                 checks_behind.saturating_add(1)
             };
-            let pause = if examined.is_ok() {
+            let pause = if checked.is_ok() {
                 backoff.reset();
                 CHECK_INTERVAL
             } else {
@@ -205,7 +207,7 @@ impl Replica {
 
             // Log only when the replica changes between usable and unusable.
             let behind = || (checks_behind >= CHECKS_BEHIND).then(|| "it is behind the primary".to_owned());
-            let problem = examined.err().or_else(behind);
+            let problem = checked.err().or_else(behind);
             if was_fine.replace(problem.is_none()) != Some(problem.is_none()) {
                 match problem {
                     None => tracing::info!(number, "a read replica is in use"),
@@ -218,7 +220,7 @@ impl Replica {
     }
 
     /// Runs one health check, and connects first if needed. Returns the handle, or the reason why it cannot be used.
-    async fn examine(&self, primary: Database, url: &str) -> Result<Database, String> {
+    async fn check_health(&self, primary: Database, url: &str) -> Result<Database, String> {
         let opened = self.database.borrow().clone();
         let options = Options {
             create: false,
@@ -233,22 +235,23 @@ impl Replica {
                 .map_err(|error| error.to_string())?,
         };
 
-        let own = timeout(CHECK_TIMEOUT, self.read_end(&database)).await;
-        let own = own.map_err(|_| format!("it has not answered for {CHECK_TIMEOUT:?}"))?;
-        let (own, is_standby) = own.map_err(|error| error.to_string())?;
+        let replica = timeout(CHECK_TIMEOUT, self.read_log(&database)).await;
+        let replica = replica.map_err(|_| format!("it has not answered for {CHECK_TIMEOUT:?}"))?;
+        let replica = replica.map_err(|error| error.to_string())?;
 
-        // `own` is the replica's log, and `end` the primary's. They are different logs if their epochs differ, or if
-        // the replica has seen a later jump than the primary. If the primary does not answer, the replica passes.
-        let is_other = |(end, _): (LogEnd, bool)| end.epoch != own.epoch || end.resumed_at < own.resumed_at;
-        if !is_standby || end_of(&primary).await.is_ok_and(is_other) {
+        // The logs differ if their epochs do, or if the replica has seen a later jump than the primary. If the primary
+        // does not answer, the replica passes.
+        let is_other = |primary: ServerLog| {
+            primary.end.epoch != replica.end.epoch || primary.end.resumed_at < replica.end.resumed_at
+        };
+        if !replica.is_standby || log_of(&primary).await.is_ok_and(is_other) {
             return Err("it is not a physical standby of the store's server".to_owned());
         }
         Ok(database)
     }
 }
 
-/// The end of a server's log, and whether the server is a standby.
-async fn end_of(database: &Database) -> Result<(LogEnd, bool), Error> {
+async fn log_of(database: &Database) -> Result<ServerLog, Error> {
     let rows = database.read(END, &[]).await?;
     let row = log::only_row(&rows)?;
     let end = LogEnd {
@@ -256,7 +259,10 @@ async fn end_of(database: &Database) -> Result<(LogEnd, bool), Error> {
         offset: row.get(1),
         resumed_at: row.get(2),
     };
-    Ok((end, row.get(3)))
+    Ok(ServerLog {
+        end,
+        is_standby: row.get(3),
+    })
 }
 
 #[cfg(test)]
@@ -290,7 +296,7 @@ mod tests {
         let standby = Database::open(&standby_server.admin(), Options::default(), &[])
             .await
             .unwrap();
-        let (end, _) = end_of(&primary).await.unwrap();
+        let end = log_of(&primary).await.unwrap().end;
 
         // An empty answer from the wrong server would pass for a removed event.
         for sql in ["SELECT 1", "SELECT seq FROM {schema}.events WHERE seq = 7"] {

@@ -3,15 +3,8 @@
 //! they agree.
 //!
 //! `event_tags` has a row for each indexed tag of an event. `event_requests` has a row for each event or address
-//! (*target*) that a deletion request names. An `IndexRow` is a row of either table: the table's number (its index in
-//! `TABLES`), the event's `seq` (its offset in the change log), and the other columns, padded to seven.
-//!
-//! Tags, authors and targets are stored as 64-bit *keys*. An author's key is the first 8 bytes of the public key. Tags
-//! and targets are hashed with the store's `Secret`, so that nobody can construct collisions. Events are sorted by
-//! `time` and then by `id_order`, which is made from the id's first 8 bytes. The type `Key` has that sort order.
-//!
-//! In the SQL, `{schema}` is replaced with the store's schema before a statement runs. The methods of `Parameters` bind
-//! a value and return its placeholder.
+//! (*target*) that a deletion request names. An [`IndexRow`] is a row of either table. Tags, authors and targets are
+//! stored as [lookup keys](keys).
 
 use esker_events_api::{
     check::IndexRow,

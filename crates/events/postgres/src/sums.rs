@@ -1,23 +1,17 @@
-//! Sums of ids over runs of events, and the reconciliations that they answer (STORE-N02).
+//! Stores the [sums of ids](esker_events_api::sums), and answers reconciliations from them (STORE-N02).
 //!
-//! A reconciliation (NIP-77) compares two stores by the sums of the ids in ranges of events. A *run* is several hundred
-//! consecutive events whose sum is stored, so a reconciliation reads only the events of the runs that differ.
-//!
-//! The statement that writes a batch also adds its changes to the sums, and returns the runs that have become too
+//! The statement that writes a batch also adds its changes to the sums, and returns the spans that have become too
 //! large. The next write splits them.
 //!
-//! Events are ordered by time and id. A run begins at its `RunStart` (a time and the first 64 bits of an id), and ends
-//! where the next begins. Each run has a count and a total of all its events, and another pair for only its `PRIVATE`
-//! kinds (encrypted messages), so that a reconciliation can leave those out. Events of rooms (NIP-29 groups) are in no
-//! run. They are indexed under negative times.
-//!
-//! The statements read only the first 200 bytes of an event's JSON, which include its id and time. Totals are `numeric`
-//! on the server, and travel as decimal text.
+//! The statements read only the first 200 bytes of an event's JSON, which include its id and time. They leave out the
+//! events of rooms by their negative indexed times.
+
+mod decimal;
 
 use esker_db_postgres::{Database, Error, HeldTransaction};
 use esker_events_api::{
     Reconcile,
-    sums::{self, FIRST, PRIVATE, RUN_MAX, RunEvents, RunStart, RunSum, SumChanges, cut_run},
+    sums::{self, FIRST, PRIVATE, SPAN_MAX, SpanEvents, SpanStart, SpanSum, SumChanges, cut_span},
 };
 use esker_nostr::{
     Canonical,
@@ -25,14 +19,15 @@ use esker_nostr::{
 };
 use tokio_postgres::{Row, types::Type};
 
+use self::decimal::{MODULUS, parse_sum, to_decimal};
 use crate::{BY_INDEX, parameters::Parameters};
 
-const ALL_RUNS: &str = "SELECT time, id_prefix, events, total::text, private_events, private_total::text FROM {schema}.event_sums ORDER BY time, id_prefix";
+const ALL_SPANS: &str = "SELECT time, id_prefix, events, total::text, private_events, private_total::text FROM {schema}.event_sums ORDER BY time, id_prefix";
 
-/// Selects [`RUNS_PER_CHECK`] runs, and one more that marks their end.
-const RUNS_FROM: &str = "SELECT time, id_prefix, events, total::text, private_events, private_total::text FROM {schema}.event_sums \
+/// Selects [`SPANS_PER_CHECK`] spans, and one more that marks their end.
+const SPANS_FROM: &str = "SELECT time, id_prefix, events, total::text, private_events, private_total::text FROM {schema}.event_sums \
     WHERE (time, id_prefix) >= ($1, $2) ORDER BY time, id_prefix LIMIT 21";
-const RUNS_PER_CHECK: usize = 20;
+const SPANS_PER_CHECK: usize = 20;
 
 /// Selects the events outside rooms that have expired by `$1`.
 const EXPIRED: &str =
@@ -42,7 +37,7 @@ const EXPIRED: &str =
 const OF_KINDS: &str =
     "SELECT substring(json FOR 200) FROM {schema}.events WHERE kind = ANY ($1) AND time BETWEEN $2 AND $3";
 
-/// Selects those of the runs that start at (`$1`, `$2`) which have more than `$3` events, with the next run's start.
+/// Selects those of the spans that start at (`$1`, `$2`) which have more than `$3` events, with the next span's start.
 const TOO_LARGE: &str = "SELECT s.time, s.id_prefix, n.time, n.id_prefix \
     FROM unnest($1, $2) r (time, id_prefix) JOIN {schema}.event_sums s USING (time, id_prefix) \
     LEFT JOIN LATERAL (SELECT x.time, x.id_prefix FROM {schema}.event_sums x \
@@ -63,16 +58,13 @@ const BETWEEN: &str = "SELECT r.number, e.kind, e.json FROM unnest($1, $2, $3, $
     UNION ALL SELECT kind, substring(json FOR 200) FROM {schema}.events WHERE time + 0 = r.end_time AND id_order > r.end_order \
     AND (r.time < r.end_time OR id_order <= r.id_order)) e";
 
-/// Sums are kept modulo 2²⁵⁶.
-const MODULUS: &str = "115792089237316195423570985008687907853269984665640564039457584007913129639936";
-
-/// Builds the part of a statement that adds `changes` to the sums, and returns the changed runs.
+/// Builds the part of a statement that adds `changes` to the sums, and returns the changed spans.
 ///
-/// Each change `c` goes to the last run `r` that starts at or before it. Returns `None` without changes.
+/// Each change `c` goes to the last span `r` that starts at or before it. Returns `None` without changes.
 pub(crate) fn update(changes: &SumChanges, parameters: &mut Parameters<'_>) -> Option<String> {
     let changes: Vec<_> = changes.iter().collect();
     (!changes.is_empty()).then(|| {
-        let changes = unnest_runs(&changes, parameters);
+        let changes = unnest_spans(&changes, parameters);
         format!(
             "UPDATE {{schema}}.event_sums s SET events = s.events + c.events, total = mod(s.total + c.total, {MODULUS}), \
              private_events = s.private_events + c.private_events, \
@@ -88,11 +80,11 @@ pub(crate) fn update(changes: &SumChanges, parameters: &mut Parameters<'_>) -> O
     })
 }
 
-/// The beginning of the newest run, to which most new events belong.
-pub(crate) async fn newest_run(transaction: &mut HeldTransaction) -> Result<Option<RunStart>, Error> {
+/// The beginning of the newest span, to which most new events belong.
+pub(crate) async fn newest_span(transaction: &mut HeldTransaction) -> Result<Option<SpanStart>, Error> {
     let newest = "SELECT time, id_prefix FROM {schema}.event_sums ORDER BY time DESC, id_prefix DESC LIMIT 1";
     let rows = transaction.query(newest, &[]).await?;
-    Ok(rows.first().map(|row| RunStart {
+    Ok(rows.first().map(|row| SpanStart {
         time: row.get(0),
         id_prefix: row.get(1),
     }))
@@ -101,15 +93,16 @@ pub(crate) async fn newest_run(transaction: &mut HeldTransaction) -> Result<Opti
 /// Builds the two result columns that [`too_large`] reads. `part` is the name that the statement's `WITH` clause gives
 /// to the SQL from [`update`].
 pub(crate) fn returning(part: &str) -> String {
-    let column =
-        |name| format!("ARRAY (SELECT {name} FROM {part} WHERE events > {RUN_MAX} ORDER BY time, id_prefix)");
+    let column = |name| {
+        format!("ARRAY (SELECT {name} FROM {part} WHERE events > {SPAN_MAX} ORDER BY time, id_prefix)")
+    };
     format!("{}, {}", column("time"), column("id_prefix"))
 }
 
-/// The runs that a statement has made too large.
+/// The spans that a statement has made too large.
 ///
 /// `rows` is the statement's result, which has the two columns of `returning` only if sums have changed.
-pub(crate) fn too_large(rows: &[Row]) -> Vec<RunStart> {
+pub(crate) fn too_large(rows: &[Row]) -> Vec<SpanStart> {
     let Some(row) = rows.first().filter(|row| row.len() == 2) else {
         return Vec::new();
     };
@@ -118,21 +111,21 @@ pub(crate) fn too_large(rows: &[Row]) -> Vec<RunStart> {
     let prefixes: Vec<i64> = row.get(1);
     let starts = times.into_iter().zip(prefixes);
     starts
-        .map(|(time, id_prefix)| RunStart { time, id_prefix })
+        .map(|(time, id_prefix)| SpanStart { time, id_prefix })
         .collect()
 }
 
-/// Binds the runs as one array per column, and returns the `unnest` call that turns them into rows.
-fn unnest_runs(runs: &[(RunStart, RunSum)], parameters: &mut Parameters<'_>) -> String {
+/// Binds the spans as one array per column, and returns the `unnest` call that turns them into rows.
+fn unnest_spans(spans: &[(SpanStart, SpanSum)], parameters: &mut Parameters<'_>) -> String {
     let mut bigints =
-        |value: fn(&(RunStart, RunSum)) -> i64| parameters.bigints(runs.iter().map(value).collect());
+        |value: fn(&(SpanStart, SpanSum)) -> i64| parameters.bigints(spans.iter().map(value).collect());
     let time = bigints(|(start, _)| start.time);
     let id_prefix = bigints(|(start, _)| start.id_prefix);
     let events = bigints(|(_, sum)| sum.all.count.cast_signed());
     let private_events = bigints(|(_, sum)| sum.private.count.cast_signed());
 
-    let mut totals = |value: fn(&RunSum) -> &Sum| {
-        parameters.texts(runs.iter().map(|(_, sum)| decimal(value(sum))).collect())
+    let mut totals = |value: fn(&SpanSum) -> &Sum| {
+        parameters.texts(spans.iter().map(|(_, sum)| to_decimal(value(sum))).collect())
     };
     let total = totals(|sum| &sum.all);
     let private_total = totals(|sum| &sum.private);
@@ -142,11 +135,11 @@ fn unnest_runs(runs: &[(RunStart, RunSum)], parameters: &mut Parameters<'_>) -> 
     )
 }
 
-/// Splits those of `runs` that still have more than `RUN_MAX` events.
-pub(crate) async fn cut(transaction: &mut HeldTransaction, runs: &[RunStart]) -> Result<(), Error> {
-    let times: Vec<i64> = runs.iter().map(|start| start.time).collect();
-    let prefixes: Vec<i64> = runs.iter().map(|start| start.id_prefix).collect();
-    let max_events = i64::try_from(RUN_MAX).unwrap_or(i64::MAX);
+/// Splits those of `spans` that still have more than `SPAN_MAX` events.
+pub(crate) async fn cut(transaction: &mut HeldTransaction, spans: &[SpanStart]) -> Result<(), Error> {
+    let times: Vec<i64> = spans.iter().map(|start| start.time).collect();
+    let prefixes: Vec<i64> = spans.iter().map(|start| start.id_prefix).collect();
+    let max_events = i64::try_from(SPAN_MAX).unwrap_or(i64::MAX);
     let parameters = [
         (&times as _, Type::INT8_ARRAY),
         (&prefixes as _, Type::INT8_ARRAY),
@@ -156,33 +149,33 @@ pub(crate) async fn cut(transaction: &mut HeldTransaction, runs: &[RunStart]) ->
 
     let start = |row: &Row, column| {
         let time: Option<i64> = row.get(column);
-        time.map(|time| RunStart {
+        time.map(|time| SpanStart {
             time,
             id_prefix: row.get(column + 1),
         })
     };
 
-    // A run's start and the next run's start. The newest run has no end.
+    // A span's start and the next span's start. The newest span has no end.
     let bounds = |row: &Row| Some((start(row, 0)?, start(row, 2)));
-    let runs: Vec<_> = found.iter().filter_map(bounds).collect();
-    if runs.is_empty() {
+    let spans: Vec<_> = found.iter().filter_map(bounds).collect();
+    if spans.is_empty() {
         return Ok(());
     }
 
-    let end_of = |end: Option<RunStart>| end.unwrap_or(Item::END.into());
-    let ranges: Vec<_> = runs.iter().map(|(start, end)| (*start, end_of(*end))).collect();
+    let end_of = |end: Option<SpanStart>| end.unwrap_or(Item::END.into());
+    let ranges: Vec<_> = spans.iter().map(|(start, end)| (*start, end_of(*end))).collect();
     let events = read_events(transaction, &ranges).await?;
-    let runs: Vec<_> = runs
+    let spans: Vec<_> = spans
         .into_iter()
         .zip(events)
-        .flat_map(|((start, end), events)| cut_run(start, events, end.is_none()))
+        .flat_map(|((start, end), events)| cut_span(start, events, end.is_none()))
         .collect();
-    put(transaction, &runs).await
+    put(transaction, &spans).await
 }
 
-/// Merges adjacent runs that have lost so many events that they fit into one.
+/// Merges adjacent spans that have lost so many events that they fit into one.
 pub(crate) async fn join(transaction: &mut HeldTransaction) -> Result<(), Error> {
-    let (grown, gone) = sums::join(transaction.query(ALL_RUNS, &[]).await?.iter().map(read_run));
+    let (grown, gone) = sums::join(transaction.query(ALL_SPANS, &[]).await?.iter().map(read_span));
 
     let (times, prefixes): (Vec<i64>, Vec<i64>) =
         gone.iter().map(|start| (start.time, start.id_prefix)).unzip();
@@ -196,10 +189,10 @@ pub(crate) async fn join(transaction: &mut HeldTransaction) -> Result<(), Error>
     put(transaction, &grown).await
 }
 
-/// Inserts or replaces runs.
-async fn put(transaction: &mut HeldTransaction, runs: &[(RunStart, RunSum)]) -> Result<(), Error> {
+/// Inserts or replaces spans.
+async fn put(transaction: &mut HeldTransaction, spans: &[(SpanStart, SpanSum)]) -> Result<(), Error> {
     let mut parameters = Parameters::default();
-    let columns = unnest_runs(runs, &mut parameters);
+    let columns = unnest_spans(spans, &mut parameters);
     let sql = format!(
         "INSERT INTO {{schema}}.event_sums (time, id_prefix, events, total, private_events, private_total) \
          SELECT * FROM {columns} ON CONFLICT (time, id_prefix) DO UPDATE SET events = excluded.events, \
@@ -208,36 +201,36 @@ async fn put(transaction: &mut HeldTransaction, runs: &[(RunStart, RunSum)]) -> 
     transaction.query(&sql, &parameters.list()).await.map(drop)
 }
 
-/// Compares a page of runs with their events, beginning at `start`. With `repair`, it rewrites the wrong
+/// Compares a page of spans with their events, beginning at `start`. With `repair`, it rewrites the wrong
 /// ones. Returns the problems, and the start of the next page.
 pub(crate) async fn check(
     transaction: &mut HeldTransaction,
-    start: RunStart,
+    start: SpanStart,
     repair: bool,
-) -> Result<(Vec<String>, Option<RunStart>), Error> {
+) -> Result<(Vec<String>, Option<SpanStart>), Error> {
     let bounds = [
         (&start.time as _, Type::INT8),
         (&start.id_prefix as _, Type::INT8),
     ];
-    let found = transaction.query(RUNS_FROM, &bounds).await?;
-    let mut runs: Vec<_> = found.iter().map(read_run).collect();
-    let next = (runs.len() > RUNS_PER_CHECK).then(|| runs.remove(RUNS_PER_CHECK).0);
+    let found = transaction.query(SPANS_FROM, &bounds).await?;
+    let mut spans: Vec<_> = found.iter().map(read_span).collect();
+    let next = (spans.len() > SPANS_PER_CHECK).then(|| spans.remove(SPANS_PER_CHECK).0);
 
-    // The first run must start at `FIRST`. If its row is missing, its events are compared with an empty sum.
-    if start == FIRST && runs.first().is_none_or(|(first, _)| *first != FIRST) {
-        runs.insert(0, (FIRST, RunSum::default()));
+    // The first span must start at `FIRST`. If its row is missing, its events are compared with an empty sum.
+    if start == FIRST && spans.first().is_none_or(|(first, _)| *first != FIRST) {
+        spans.insert(0, (FIRST, SpanSum::default()));
     }
 
-    // Each run ends where the next begins. The newest run has no end (`None`).
-    let starts = runs.iter().skip(1).map(|(start, _)| Some(*start));
+    // Each span ends where the next begins. The newest span has no end (`None`).
+    let starts = spans.iter().skip(1).map(|(start, _)| Some(*start));
     let ends: Vec<_> = starts.chain([next]).collect();
-    let ranges = runs.iter().zip(&ends);
+    let ranges = spans.iter().zip(&ends);
     let ranges: Vec<_> = ranges
         .map(|((start, _), end)| (*start, end.unwrap_or(Item::END.into())))
         .collect();
 
     let mut problems = Vec::new();
-    for (((start, sum), end), mut events) in runs
+    for (((start, sum), end), mut events) in spans
         .iter()
         .zip(ends)
         .zip(read_events(transaction, &ranges).await?)
@@ -245,21 +238,21 @@ pub(crate) async fn check(
         if let Some(problem) = sums::problem(*start, sum, &mut events) {
             problems.push(problem);
             if repair {
-                put(transaction, &cut_run(*start, events, end.is_none())).await?;
+                put(transaction, &cut_span(*start, events, end.is_none())).await?;
             }
         }
     }
     Ok((problems, next))
 }
 
-fn read_run(row: &Row) -> (RunStart, RunSum) {
-    let start = RunStart {
+fn read_span(row: &Row) -> (SpanStart, SpanSum) {
+    let start = SpanStart {
         time: row.get(0),
         id_prefix: row.get(1),
     };
-    let sum = RunSum {
-        all: sum(row.get(2), row.get(3)),
-        private: sum(row.get(4), row.get(5)),
+    let sum = SpanSum {
+        all: parse_sum(row.get(2), row.get(3)),
+        private: parse_sum(row.get(4), row.get(5)),
     };
     (start, sum)
 }
@@ -267,29 +260,29 @@ fn read_run(row: &Row) -> (RunStart, RunSum) {
 /// The events of each range.
 async fn read_events(
     transaction: &mut HeldTransaction,
-    ranges: &[(RunStart, RunStart)],
-) -> Result<Vec<RunEvents>, Error> {
+    ranges: &[(SpanStart, SpanStart)],
+) -> Result<Vec<SpanEvents>, Error> {
     // An `id_order` is the bitwise complement of an id prefix.
-    let column = |value: fn(&(RunStart, RunStart)) -> i64| ranges.iter().map(value).collect();
+    let column = |value: fn(&(SpanStart, SpanStart)) -> i64| ranges.iter().map(value).collect();
     let mut parameters = Parameters::default();
     parameters.bigints(column(|(start, _)| start.time));
     parameters.bigints(column(|(start, _)| !start.id_prefix));
     parameters.bigints(column(|(_, end)| end.time));
     parameters.bigints(column(|(_, end)| !end.id_prefix));
 
-    let mut runs = vec![RunEvents::default(); ranges.len()];
+    let mut spans = vec![SpanEvents::default(); ranges.len()];
     for row in transaction.query(BETWEEN, &parameters.list()).await? {
         let range = usize::try_from(row.get::<_, i64>(0) - 1).ok();
-        let Some(run) = range.and_then(|range| runs.get_mut(range)) else {
+        let Some(span) = range.and_then(|range| spans.get_mut(range)) else {
             continue;
         };
         let item = read_item(&row, 2);
-        run.all.push(item);
+        span.all.push(item);
         if PRIVATE.map(i32::from).contains(&row.get(1)) {
-            run.private.push(item);
+            span.private.push(item);
         }
     }
-    Ok(runs)
+    Ok(spans)
 }
 
 /// Reads an event's time and id from a column that has the start of its canonical JSON.
@@ -310,7 +303,7 @@ pub(crate) async fn answer(
     let mut snapshot = database.snapshot_with(BY_INDEX).await?;
 
     // Collect the events that the sums include but the reconciliation must not: expired ones, and those of the kinds in
-    // `request.without`. If that list has all `PRIVATE` kinds, `request.sum` subtracts each run's private sum. Then
+    // `request.without`. If that list has all `PRIVATE` kinds, `request.sum` subtracts each span's private sum. Then
     // `request.counts` is false for those kinds, so that their events are not subtracted twice.
     let mut hidden = Vec::new();
     if let Some(now) = expired_by {
@@ -334,24 +327,24 @@ pub(crate) async fn answer(
         hidden.extend(left_out.iter().map(|row| read_item(row, 0)));
     }
 
-    let runs = snapshot.query(ALL_RUNS, &[]).await?;
-    let sums = runs
+    let spans = snapshot.query(ALL_SPANS, &[]).await?;
+    let sums = spans
         .iter()
-        .map(read_run)
+        .map(read_span)
         .map(|(start, sum)| (start.into(), request.sum(&sum)));
     let mut set = Set::of_sums(sums, hidden)
         .with(others)
         .within(request.since, request.until);
 
-    // A step either answers the message, or names the runs whose events it needs first.
+    // A step either answers the message, or names the spans whose events it needs first.
     let answer = loop {
         match request.step(&set) {
             Ok(Step::Done(answer)) => break Ok(answer),
-            Ok(Step::Load(runs)) => {
-                let bounds = runs.iter().map(|run| set.bounds(*run));
+            Ok(Step::Load(spans)) => {
+                let bounds = spans.iter().map(|span| set.bounds(*span));
                 let ranges: Vec<_> = bounds.map(|(start, end)| (start.into(), end.into())).collect();
-                for (run, events) in runs.into_iter().zip(read_events(&mut snapshot, &ranges).await?) {
-                    set.load(run, request.items(events));
+                for (span, events) in spans.into_iter().zip(read_events(&mut snapshot, &ranges).await?) {
+                    set.load(span, request.items(events));
                 }
             }
             Err(error) => break Err(error),
@@ -360,87 +353,4 @@ pub(crate) async fn answer(
 
     snapshot.rollback().await?;
     Ok(answer)
-}
-
-/// The number of decimal digits that always fit into 64 bits.
-const DIGITS: usize = 19;
-const BASE: u128 = 10_u128.pow(19);
-
-/// The sum of the ids as a decimal number.
-fn decimal(sum: &Sum) -> String {
-    let total = sum.total();
-    let mut limbs: Vec<u64> = total
-        .as_chunks()
-        .0
-        .iter()
-        .map(|limb| u64::from_le_bytes(*limb))
-        .collect();
-
-    // Each long division by `BASE` yields one group of digits, the least significant first.
-    let mut groups = Vec::new();
-    while limbs.iter().any(|limb| *limb > 0) {
-        let mut remainder = 0;
-        for limb in limbs.iter_mut().rev() {
-            let part = remainder << 64 | u128::from(*limb);
-            *limb = low_half(part / BASE);
-            remainder = part % BASE;
-        }
-        groups.push(remainder);
-    }
-
-    // A total of zero has no groups, and the leading zero keeps its text a valid number.
-    let groups = groups.iter().rev().map(|group| format!("{group:0DIGITS$}"));
-    format!("0{}", groups.collect::<String>())
-}
-
-/// Builds a sum from its count and its total, as [`decimal`] or the server writes it.
-fn sum(count: i64, decimal: &str) -> Sum {
-    // The total is four 64-bit limbs, the least significant first. Each group of digits multiplies it by `BASE`, and is
-    // then added. `digit & 0xf` is the value of an ASCII digit. The last carry is dropped, which is the modulus.
-    let mut limbs = [0_u64; 4];
-    for group in decimal.as_bytes().rchunks(DIGITS).rev() {
-        let mut carry = group
-            .iter()
-            .fold(0, |value, digit| value * 10 + u128::from(digit & 0xf));
-        for limb in &mut limbs {
-            let part = u128::from(*limb) * BASE + carry;
-            *limb = low_half(part);
-            carry = part >> 64;
-        }
-    }
-
-    let mut total = [0; 32];
-    for (bytes, limb) in total.as_chunks_mut().0.iter_mut().zip(limbs) {
-        *bytes = limb.to_le_bytes();
-    }
-    Sum::from_parts(count.cast_unsigned(), &total)
-}
-
-#[expect(clippy::cast_possible_truncation, reason = "the other half is the carry")]
-fn low_half(part: u128) -> u64 {
-    part as u64
-}
-
-#[cfg(test)]
-mod tests {
-    use esker_nostr::negentropy::Sum;
-
-    use super::{MODULUS, decimal, sum};
-
-    #[test]
-    fn store_n02_sums_are_the_same_as_decimal_numbers() {
-        let mut mixed = [0; 32];
-        for (byte, value) in mixed.iter_mut().zip(3_u8..) {
-            *byte = value.wrapping_mul(37);
-        }
-        for total in [[0; 32], [0xff; 32], [1; 32], mixed] {
-            let original = Sum::from_parts(5, &total);
-            assert_eq!(sum(5, &decimal(&original)), original);
-        }
-        let mut one = [0; 32];
-        one[0] = 1;
-        assert_eq!(decimal(&Sum::from_parts(1, &one)).trim_start_matches('0'), "1");
-        // It is one more than the largest sum.
-        assert_eq!(sum(0, MODULUS), Sum::default());
-    }
 }

@@ -8,13 +8,9 @@
 //!
 //! Because of the lock, each decision sees all earlier commits, and offsets increase in commit order.
 //!
-//! An *offset* is a position in the store's change log. *Observers* are callbacks that get every change in that order.
-//! The *facts* of new events are the stored events that decide whether they are admitted, such as duplicates and
-//! deletion requests. An *audience* is the room (NIP-29 group) to which the store assigns an event.
-//!
 //! A fail-over or a restore can lose the newest commits. The next turn notices that, because PostgreSQL's timeline has
-//! changed or the log has become shorter. It makes the offsets *jump* far ahead, so that none is used twice. If commits
-//! wait for a synchronous standby, a turn's result must not rest on data that this standby may still lack.
+//! changed or the log has become shorter, and makes the offsets jump. If commits wait for a synchronous standby, a turn's
+//! result must not rest on data that this standby may still lack.
 
 mod audience_assignment;
 mod batch;
@@ -29,89 +25,71 @@ pub(crate) mod stored;
 
 use std::{
     mem,
-    sync::{
-        PoisonError, RwLock,
-        atomic::{AtomicBool, AtomicI64, Ordering::Relaxed},
-    },
+    sync::{PoisonError, RwLock, atomic::Ordering::Relaxed},
     time::Instant,
 };
 
-use esker_db_postgres::{Batcher, Database, Error, HeldTransaction, TransactionMode, begin_with_queries};
-use esker_events_api::{
-    Change, Observer, Options, damage::Damage, indexes::IndexStates, keys::Secret, recent::Recent,
-    sums::RunStart, versions::VersionRules,
-};
+use esker_db_postgres::{Error, HeldTransaction, TransactionMode, begin_with_queries};
+use esker_events_api::{Change, indexes::IndexStates, sums::SpanStart};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio_postgres::Row;
 
 pub(crate) use self::insert::Insert;
 use self::{batch::Batch, facts::FactsQuery, lost_turns::TurnWatch};
-use crate::{
-    fail_over,
-    heads::HeadCache,
-    log::only_row,
-    observers,
-    queries::{RouteRequest, VersionRequest},
-    replicas::Replicas,
-    sums,
-};
+use crate::{fail_over, log::only_row, observers, shared::SharedState, sums};
 
-/// The state that a store's writes and queries share.
-pub(crate) struct Writer {
-    pub(crate) database: Database,
-    /// The read replicas that queries may use.
-    pub(crate) replicas: Replicas,
-    pub(crate) options: Options,
-    pub(crate) version_rules: VersionRules,
-    /// The random key of the hashes in the store's indexes, which keeps others from constructing collisions.
-    pub(crate) secret: Secret,
-    /// The cache of the JSON of recently read or written events.
-    pub(crate) recent: Recent,
-    /// The events that reads have found to be damaged.
-    pub(crate) damage: Damage,
-    /// The standbys that commits wait for have everything up to this offset (DB-27).
-    pub(crate) replicated: AtomicI64,
-    /// When the last commit of a change was confirmed.
-    pub(crate) confirmed_at: RwLock<Option<Instant>>,
-    /// The last offset whose loss in a fail-over was logged.
-    pub(crate) reported_loss: AtomicI64,
-    /// True once this process has learned that the store assigns audiences.
-    pub(crate) has_audiences: AtomicBool,
-    /// The cache of the newest index rows (*heads*) of authors, tags and ids.
-    pub(crate) heads: HeadCache,
-    /// Combines the concurrent reads of the store's version, with which queries validate cached heads.
-    pub(crate) version_requests: Batcher<VersionRequest>,
-    /// Combines the concurrent reads of the primary's state, with which queries choose a replica.
-    pub(crate) route_requests: Batcher<RouteRequest>,
-    /// Whether queries use the head cache. False without memory for it, and on a read-only server other than a standby.
-    pub(crate) uses_heads: bool,
-    /// Held by the query that brings the head cache up to date, so that others do not repeat its work.
-    pub(crate) catching_up: Mutex<()>,
-    pub(crate) observers: RwLock<Vec<Observer>>,
+/// The part of the [`SharedState`] that passes from one write turn to the next.
+pub(crate) struct WriteState {
     /// The newest offset that was delivered to the observers. A write turn holds this lock from before it
     /// begins until its changes are delivered, so that observers see commits in order.
     known_offset: Mutex<i64>,
     /// Lets health checks detect a turn whose connection has gone silent.
     watch: TurnWatch,
-    /// The runs that the last write made too large, and that the next write splits. A *run* is a range of consecutive
-    /// events whose [sum of ids](crate::sums) is stored, for reconciliations (NIP-77).
-    large_runs: RwLock<Vec<RunStart>>,
+    /// The [spans](crate::sums) that the last write made too large, and that the next write splits.
+    large_spans: RwLock<Vec<SpanStart>>,
 }
 
-/// Takes the write lock of all processes. Events must be read by a later statement, because one that waits
-/// for a lock does not see what was committed meanwhile.
-///
-/// The columns are:
-///
-/// - 0: the newest offset;
-/// - 1: whether a fail-over or a restore has happened since the log last grew;
-/// - 2: the states of the optional indexes;
-/// - 3: the secret;
-/// - 4: whether commits wait for a standby;
-/// - 5: whether the store assigns audiences;
-/// - 6: the offset to which the log last jumped.
+impl WriteState {
+    pub(crate) fn new(newest_offset: i64) -> Self {
+        Self {
+            known_offset: Mutex::new(newest_offset),
+            watch: TurnWatch::new(),
+            large_spans: RwLock::default(),
+        }
+    }
+}
+
+/// Takes the write lock of all processes, and selects a [`LockedLog`]. Events must be read by a later statement, because
+/// one that waits for a lock does not see what was committed meanwhile.
 pub(crate) const LOCK: &str = "SELECT last_offset, (timeline <> {schema}.timeline()) IS TRUE, indexes, secret, \
     {schema}.waits_for_standby(), has_audiences, resumed_at FROM {schema}.event_log FOR UPDATE";
+
+/// The row of `event_log`, as [`LOCK`] returns it.
+struct LockedLog {
+    last_offset: i64,
+    /// True if a fail-over or a restore has happened since the log last grew.
+    has_new_timeline: bool,
+    indexes: IndexStates,
+    waits_for_standby: bool,
+    has_audiences: bool,
+    /// The offset to which the log last jumped.
+    resumed_at: i64,
+}
+
+impl LockedLog {
+    /// Fails if the row belongs to another store.
+    fn read(row: &Row, shared: &SharedState) -> Result<Self, Error> {
+        shared.check_secret(row.get(3))?;
+        Ok(Self {
+            last_offset: row.get(0),
+            has_new_timeline: row.get(1),
+            indexes: IndexStates::parse(row.get(2)),
+            waits_for_standby: row.get(4),
+            has_audiences: row.get(5),
+            resumed_at: row.get(6),
+        })
+    }
+}
 
 /// A batch with more JSON than this is committed in a round trip of its own. If the server ends the transaction during
 /// a slow upload, it is then certain that nothing was committed.
@@ -122,13 +100,13 @@ const LARGE_UPLOAD: usize = 64 << 10;
 /// `T` is normally the transaction itself. If a caller owns the transaction, `T` is a borrow of it during each call,
 /// and `()` between the calls.
 struct WriteTurn<'w, T = HeldTransaction> {
-    writer: &'w Writer,
+    shared: &'w SharedState,
     transaction: T,
     /// The newest offset before the turn.
     first_offset: i64,
     /// The offset to which the log jumped after the last fail-over, or 0.
     resumed_at: i64,
-    /// The answer to the [`FactsQuery`] that was sent with the lock, until the first insert takes it.
+    /// The rows of the [`FactsQuery`] that was sent with the lock, until the first insert takes them.
     first_facts: Option<Vec<Row>>,
     /// The changes that the transaction has written already.
     written: Vec<Change>,
@@ -141,44 +119,11 @@ struct WriteTurn<'w, T = HeldTransaction> {
     /// True if a standby may lack what the turn has read. The turn then commits even without a change, in order to wait
     /// for the standby. Otherwise it could report a duplicate of an event that a fail-over loses.
     is_ahead_of_standby: bool,
-    /// The lock on `Writer::known_offset`, which also excludes this process's other turns.
+    /// The lock on [`WriteState::known_offset`], which also excludes this process's other turns.
     known_offset: MutexGuard<'w, i64>,
 }
 
-impl Writer {
-    pub(crate) fn new(
-        database: Database,
-        options: Options,
-        secret: Secret,
-        newest_offset: i64,
-        is_read_only: bool,
-    ) -> Self {
-        // Heads get a quarter of the cache memory, and events the rest.
-        let head_bytes = options.cached_bytes / 4;
-        Self {
-            recent: Recent::new(options.cached_bytes - head_bytes),
-            damage: Damage::default(),
-            replicated: AtomicI64::new(0),
-            confirmed_at: RwLock::default(),
-            reported_loss: AtomicI64::new(0),
-            has_audiences: AtomicBool::new(false),
-            heads: HeadCache::new(head_bytes, secret),
-            version_requests: Batcher::new(&database),
-            route_requests: Batcher::new(&database),
-            uses_heads: head_bytes > 0 && (!is_read_only || database.is_standby()),
-            catching_up: Mutex::default(),
-            database,
-            replicas: Replicas::default(),
-            options,
-            version_rules: VersionRules::default(),
-            secret,
-            observers: RwLock::default(),
-            known_offset: Mutex::new(newest_offset),
-            watch: TurnWatch::new(),
-            large_runs: RwLock::default(),
-        }
-    }
-
+impl SharedState {
     /// Waits for the write lock, and begins a write turn.
     async fn turn(&self) -> Result<WriteTurn<'_>, Error> {
         self.turn_with(TransactionMode::Short, None).await
@@ -196,17 +141,12 @@ impl Writer {
 
         let known_offset = self.lock_known_offset().await;
         let (mut transaction, log, first_facts) = loop {
-            let begun = begin_with_queries(&self.database, mode, &self.watch.settings, &queries);
-            let (transaction, answers) = begun.await?;
-            let mut answers = answers.into_iter();
-            // `log` is the row of `LOCK`, whose columns are listed there. The facts are the second answer.
-            let log = only_row(&answers.next().unwrap_or_default())?.clone();
-            self.check_secret(log.get(3))?;
-
-            let has_new_timeline: bool = log.get(1);
-            let last_offset: i64 = log.get(0);
-            if !has_new_timeline && last_offset >= *known_offset {
-                break (transaction, log, answers.next());
+            let begun = begin_with_queries(&self.database, mode, &self.writes.watch.settings, &queries);
+            let (transaction, results) = begun.await?;
+            let mut results = results.into_iter();
+            let log = LockedLog::read(only_row(&results.next().unwrap_or_default())?, self)?;
+            if !log.has_new_timeline && log.last_offset >= *known_offset {
+                break (transaction, log, results.next());
             }
 
             // A fail-over or a restore may have lost commits, whose offsets must not be used again. `resume` makes the
@@ -215,38 +155,33 @@ impl Writer {
             Box::pin(fail_over::resume(&self.database, *known_offset)).await?;
         };
 
-        let first_offset = log.get(0);
-        let indexes = IndexStates::parse(log.get(2));
-        self.note_audiences(log.get(5));
+        let first_offset = log.last_offset;
+        self.note_audiences(log.has_audiences);
 
-        let large_runs = mem::take(&mut *self.large_runs.write().unwrap_or_else(PoisonError::into_inner));
-        if !large_runs.is_empty() {
-            sums::cut(&mut transaction, &large_runs).await?;
+        let large_spans = mem::take(
+            &mut *self
+                .writes
+                .large_spans
+                .write()
+                .unwrap_or_else(PoisonError::into_inner),
+        );
+        if !large_spans.is_empty() {
+            sums::cut(&mut transaction, &large_spans).await?;
         }
 
         Ok(WriteTurn {
-            writer: self,
+            shared: self,
             transaction,
             first_offset,
-            resumed_at: log.get(6),
+            resumed_at: log.resumed_at,
             first_facts,
             written: Vec::new(),
-            batch: self.batch(first_offset, indexes),
+            batch: self.batch(first_offset, log.indexes),
             must_commit: false,
-            has_audiences: log.get(5),
-            is_ahead_of_standby: log.get(4) && first_offset > self.replicated.load(Relaxed),
+            has_audiences: log.has_audiences,
+            is_ahead_of_standby: log.waits_for_standby && first_offset > self.replicated.load(Relaxed),
             known_offset,
         })
-    }
-
-    /// Fails if another store's tables have replaced these. This handle would compute wrong index keys.
-    pub(crate) fn check_secret(&self, secret: &[u8]) -> Result<(), Error> {
-        if <[u8; 16]>::try_from(secret).is_ok_and(|secret| self.secret == secret.into()) {
-            return Ok(());
-        }
-        Err(Error::Damaged(
-            "the store was replaced by another one; restart this process".to_owned(),
-        ))
     }
 
     /// Returns an empty batch whose changes follow `newest_offset`.
@@ -254,38 +189,13 @@ impl Writer {
         Batch::new(newest_offset, &self.options, self.secret, indexes)
     }
 
-    /// Notes the runs that a batch's statement has made too large.
-    fn note_large_runs(&self, rows: &[Row]) {
-        *self.large_runs.write().unwrap_or_else(PoisonError::into_inner) = sums::too_large(rows);
-    }
-
-    pub(crate) fn has_observers(&self) -> bool {
-        let observers = self.observers.read();
-        !observers.unwrap_or_else(PoisonError::into_inner).is_empty()
-    }
-
-    /// Applies the changes with offsets in `after + 1..=up_to` to the caches of events and heads.
-    pub(crate) fn update_caches(&self, after: i64, up_to: i64, changes: &[Change]) {
-        self.recent.keep_accepted(changes);
-        self.heads.follow(after, up_to, changes);
-    }
-
-    pub(crate) fn call_observers(&self, changes: &[Change]) {
-        if !changes.is_empty() {
-            self.call_observers_with(changes);
-        }
-    }
-
-    /// Calls the observers even without changes. An empty list tells them of a fail-over.
-    pub(crate) fn call_observers_with(&self, changes: &[Change]) {
-        for observer in self
-            .observers
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .iter()
-        {
-            observer(changes);
-        }
+    /// Notes the spans that a batch's statement has made too large.
+    fn note_large_spans(&self, rows: &[Row]) {
+        *self
+            .writes
+            .large_spans
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = sums::too_large(rows);
     }
 }
 
@@ -305,7 +215,7 @@ impl WriteTurn<'_> {
         if let Err(refused) = written {
             self.transaction.query("ROLLBACK TO SAVEPOINT batch", &[]).await?;
             self.batch = self
-                .writer
+                .shared
                 .batch(self.batch.first_offset, self.batch.indexes.clone());
             return Err(refused);
         }
@@ -316,8 +226,7 @@ impl WriteTurn<'_> {
 
     /// Writes the batch, commits, and tells the observers.
     async fn commit(self) -> Result<(), Error> {
-        // Take the transaction out of the turn, because committing consumes it.
-        let (turn, mut transaction) = self.with(());
+        let (turn, mut transaction) = self.swap_transaction(());
         match turn.batch.statement() {
             Some((sql, parameters)) => {
                 let parameters = parameters.list();
@@ -329,7 +238,7 @@ impl WriteTurn<'_> {
                 } else {
                     transaction.commit_with(&sql, &parameters).await?
                 };
-                turn.writer.note_large_runs(&rows);
+                turn.shared.note_large_spans(&rows);
             }
 
             // Nothing has changed, and no standby has to confirm what the turn has read.
@@ -346,9 +255,9 @@ impl WriteTurn<'_> {
 
 impl<'w, T> WriteTurn<'w, T> {
     /// Swaps the transaction for another form of it, such as a borrow, and returns the previous one.
-    fn with<U>(self, transaction: U) -> (WriteTurn<'w, U>, T) {
+    fn swap_transaction<U>(self, transaction: U) -> (WriteTurn<'w, U>, T) {
         let turn = WriteTurn {
-            writer: self.writer,
+            shared: self.shared,
             transaction,
             first_offset: self.first_offset,
             resumed_at: self.resumed_at,
@@ -366,7 +275,7 @@ impl<'w, T> WriteTurn<'w, T> {
     /// Begins another batch, after this one was written.
     fn next_batch(&mut self) {
         let next = self
-            .writer
+            .shared
             .batch(self.batch.newest_offset, self.batch.indexes.clone());
         self.written.extend(mem::replace(&mut self.batch, next).changes);
     }
@@ -374,9 +283,9 @@ impl<'w, T> WriteTurn<'w, T> {
     /// Announces a commit to other processes, the caches and the observers.
     async fn committed(mut self) {
         // Tell the health checks that this turn is not stuck.
-        self.writer.note_progress();
+        self.shared.note_progress();
         // The commit has returned, so the standbys that it waits for have it.
-        self.writer
+        self.shared
             .replicated
             .fetch_max(self.batch.newest_offset, Relaxed);
 
@@ -387,24 +296,24 @@ impl<'w, T> WriteTurn<'w, T> {
         }
 
         *self
-            .writer
+            .shared
             .confirmed_at
             .write()
             .unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         if self.batch.newest_offset > self.first_offset {
-            let database = &self.writer.database;
+            let database = &self.shared.database;
             database.wake_others(observers::channel());
         }
 
         // The log has jumped since the last delivery, so changes that the observers got may have been lost.
         if *self.known_offset < self.resumed_at {
-            Box::pin(self.writer.warn_if_lost(*self.known_offset)).await;
+            Box::pin(self.shared.warn_if_lost(*self.known_offset)).await;
         }
 
         // Observers must first get what other processes committed before this write.
         while *self.known_offset < self.first_offset {
             let told = self
-                .writer
+                .shared
                 .deliver_next(&mut self.known_offset, self.first_offset);
             if let Err(error) = told.await {
                 tracing::warn!(%error, "events from this commit will reach live subscribers late");
@@ -412,9 +321,9 @@ impl<'w, T> WriteTurn<'w, T> {
             }
         }
 
-        self.writer
+        self.shared
             .update_caches(self.first_offset, self.batch.newest_offset, &changes);
-        self.writer.call_observers(&changes);
+        self.shared.call_observers(&changes);
         *self.known_offset = self.batch.newest_offset;
     }
 }

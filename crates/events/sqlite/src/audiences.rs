@@ -1,14 +1,8 @@
 //! Implements `Audiences` for the SQLite store: queries that are limited to public events or to certain rooms
 //! (STORE-A04).
 //!
-//! An event's *audience* is its room (a NIP-29 group), and is set in `writing/audience_assignment.rs`.
-//!
-//! A reply inherits the room of the event that it answers, even a removed one, so the change log's removals record
-//! rooms. An event without an audience is *public*. `Reaches` says for each filter whether it covers public events, and
-//! which rooms. Its default covers all events. An `Outline` is an index-only result: the matches without their JSON.
-//!
-//! `run_within` runs one page of a query into a *sink*, which collects or counts the matches. It returns the sink, the
-//! query for the next page, and `as_of`, the newest offset (position in the change log) that the result includes.
+//! `writing/audience_assignment.rs` sets the audiences. A reply inherits the room of its parent, even a removed one, so
+//! the change log's removals record rooms.
 
 use bytes::Bytes;
 use esker_db_sqlite::{
@@ -17,7 +11,7 @@ use esker_db_sqlite::{
 };
 use esker_events_api::{
     BoxFuture, Detail, Error, Outline, Page, Progress, Query, Reconcile,
-    audience::{Audiences, PendingMoves, Reach, Reaches},
+    audience::{Audiences, CountPage, PendingMoves, Reach, Reaches},
 };
 use esker_nostr::{
     EventId,
@@ -27,7 +21,7 @@ use esker_nostr::{
 use crate::{
     SqliteStore,
     queries::{
-        Take,
+        PageResult, Take,
         sinks::{Count, OutlineSink},
     },
     store::error,
@@ -81,19 +75,18 @@ pub(crate) fn removed_in_public(sql: &Connection, ids: &[EventId]) -> Result<Vec
 }
 
 impl SqliteStore {
-    /// Counts a part of a query's result, with or without the events of rooms. Returns the count, the query for the
-    /// rest if there is more, and the newest offset that it saw.
-    pub(crate) async fn count_within(
-        &self,
-        query: Query,
-        with_rooms: bool,
-    ) -> Result<(u64, Option<Query>, i64), Error> {
+    /// Counts a part of a query's result, with or without the events of rooms.
+    pub(crate) async fn count_within(&self, query: Query, with_rooms: bool) -> Result<CountPage, Error> {
         // An index alone can often count a single filter that names only kinds and times, which `plain` tests for.
         if query.cursor.is_none()
             && let Some(filter) = Progress::plain(&query.filters)
             && let Some((counted, as_of)) = self.fast_count(filter, &query.filters, with_rooms).await?
         {
-            return Ok((counted, None, as_of));
+            return Ok(CountPage {
+                count: counted,
+                next: None,
+                as_of,
+            });
         }
 
         let reach = if with_rooms {
@@ -101,32 +94,32 @@ impl SqliteStore {
         } else {
             Reach::PUBLIC.for_each(&query.filters)
         };
-        let (Count(count), next, as_of) = self.run_within(query, reach, Count(0)).await?;
-        Ok((count, next, as_of))
+        let PageResult {
+            sink: Count(count),
+            next,
+            as_of,
+        } = self.read_page_within(query, reach, Count(0)).await?;
+        Ok(CountPage { count, next, as_of })
     }
 }
 
 impl Audiences for SqliteStore {
-    /// Makes the store assign audiences from this write on. `lacking` names stored events that have no audience yet.
     fn assign(&self, lacking: PendingMoves) -> BoxFuture<'_, Result<(), Error>> {
         let store = self.clone();
 
-        // Insert no new events, and only move the stored events in `lacking` into their rooms.
         let write = move |savepoint: &mut Savepoint<'_>| {
             switch_on(savepoint.connection())?;
             store
-                .insert_moving(savepoint, (&[], &lacking), Priority::Bulk)
+                .insert_moving(savepoint, &[], &lacking, Priority::Bulk)
                 .map(drop)
         };
         Box::pin(async move { self.database.write(write).await.map_err(error) })
     }
 
-    /// Compacts the store after many events have moved into rooms.
     fn tidy(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            // For reconciliation (NIP-77), the store keeps a sum of ids for each range of public events. Events that
-            // move into rooms leave those ranges short, so join adjacent ones. They also leave dead rows in the tag
-            // index, so purge those, without a limit on their age or number.
+            // Events that move into rooms leave their spans of sums short, so join adjacent ones. They also leave dead
+            // rows in the tag index, so purge those, without a limit on their age or number.
             let join = |savepoint: &mut Savepoint<'_>| crate::sums::join(savepoint.connection());
             self.database.write(join).await.map_err(error)?;
             self.purge_tag_rows(i64::MAX, usize::MAX).await.map_err(error)
@@ -145,7 +138,6 @@ impl Audiences for SqliteStore {
         self.read_snapshot(move |sql| removed_in_public(sql, &ids))
     }
 
-    /// Reads one page of the matches within `reach`, up to the query's limits of events and bytes.
     fn page_within(&self, query: Query, reach: Reaches) -> BoxFuture<'_, Result<Page, Error>> {
         Box::pin(async move {
             let limits = query.limits;
@@ -168,7 +160,11 @@ impl Audiences for SqliteStore {
             };
 
             // The sink is a pair of the collected events and the closure that adds to them.
-            let ((found, _), next, as_of) = self.run_within(query, reach, (Vec::new(), take)).await?;
+            let PageResult {
+                sink: (found, _),
+                next,
+                as_of,
+            } = self.read_page_within(query, reach, (Vec::new(), take)).await?;
             let (offsets, events) = found.into_iter().unzip();
             Ok(Page {
                 events,
@@ -192,21 +188,23 @@ impl Audiences for SqliteStore {
                 outline: Outline::new(&query.filters, detail),
                 most: query.limits.events.saturating_mul(Outline::PAGES),
             };
-            let (OutlineSink { mut outline, .. }, next, as_of) = self.run_within(query, reach, sink).await?;
+            let PageResult {
+                sink: OutlineSink { mut outline, .. },
+                next,
+                as_of,
+            } = self.read_page_within(query, reach, sink).await?;
             outline.next = next;
             outline.as_of = as_of;
             Ok(outline)
         })
     }
 
-    fn count_public(&self, query: Query) -> BoxFuture<'_, Result<(u64, Option<Query>, i64), Error>> {
-        // `false` leaves out the events of rooms.
-        Box::pin(self.count_within(query, false))
+    fn count_public(&self, query: Query) -> BoxFuture<'_, Result<CountPage, Error>> {
+        let with_rooms = false;
+        Box::pin(self.count_within(query, with_rooms))
     }
 
-    /// Answers one message of a reconciliation (NIP-77). The compared set has the public events and `others`, the times
-    /// and ids of events in rooms that the caller adds.
     fn reconcile_public(&self, step: Reconcile, others: Vec<Item>) -> BoxFuture<'_, Result<Answer, Error>> {
-        Box::pin(self.answer(step, others))
+        Box::pin(self.answer_reconciliation(step, others))
     }
 }

@@ -2,12 +2,6 @@
 //!
 //! Readers save the offsets that they get, so each call waits until the offsets that it returns are durable
 //! (STORE-L08). Otherwise a power cut could make the store reuse them.
-//!
-//! The change log has the store's accepted events and removals in commit order. A position in it is an *offset*,
-//! together with the *epoch* that identifies the log. If commits were lost after a reader had seen their offsets, new
-//! offsets *jump*: they continue far ahead, so that none is used twice. A *fork* is the last position before such a
-//! jump. A *consumer* is a reader that saves its position in the store under a name, and a *state* is a named blob that
-//! a reader saves.
 
 use std::{sync::Arc, time::Duration};
 
@@ -37,9 +31,8 @@ impl ChangeLog for SqliteStore {
         Box::pin(async move {
             let epoch = self.database.epoch().await.map_err(error)?;
 
-            // The read skips damaged events, and notes them in a list. The memtable (the in-memory part of the tag
-            // index) is needed only because it holds that list.
-            let memtable = Arc::clone(&self.writer.memtable);
+            // The read skips damaged events, and notes them in the memtable's record.
+            let memtable = Arc::clone(&self.shared.memtable);
             let page = self
                 .read_snapshot(move |sql| log::page(sql, memtable.damage(), epoch, after, limits))
                 .await?;
@@ -52,7 +45,6 @@ impl ChangeLog for SqliteStore {
         })
     }
 
-    /// Reads the accepted events at these ascending offsets, until their JSON reaches `bytes`.
     fn accepted_at(&self, offsets: Vec<i64>, bytes: usize) -> BoxFuture<'_, Result<Vec<Change>, Error>> {
         Box::pin(async move {
             let found = self
@@ -73,7 +65,6 @@ impl ChangeLog for SqliteStore {
         })
     }
 
-    /// Waits until the change at `offset` is durable.
     fn flushed(&self, offset: i64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.observers
@@ -84,7 +75,6 @@ impl ChangeLog for SqliteStore {
         })
     }
 
-    /// Makes the offsets jump if the log ends before `seen`, a position that a reader has saved outside the store.
     fn resume_after(&self, seen: LogPosition) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let end = self.end().await?;
@@ -99,8 +89,6 @@ impl ChangeLog for SqliteStore {
         })
     }
 
-    /// Returns the fork from which a reader must continue, if it has seen commits that were lost. Returns `None` for
-    /// any other position, including one of another log.
     fn fork(&self, position: LogPosition) -> BoxFuture<'_, Result<Option<LogPosition>, Error>> {
         Box::pin(async move {
             if self.database.epoch().await.map_err(error)? != position.epoch() {

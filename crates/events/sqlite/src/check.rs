@@ -1,8 +1,4 @@
 //! The check of a store (STORE-K06): the file, the change log, the events with their index rows, the sums and the figures.
-//!
-//! The *sums* are the sums of ids that reconciliations (NIP-77) use. The *figures* are the count and size of each
-//! kind's events. `check_runs` verifies the structure of the tag index, an LSM tree of sorted *runs*. `compare` checks
-//! the index rows and the sums against the events.
 
 mod figures;
 mod file;
@@ -21,7 +17,7 @@ impl SqliteStore {
     /// Runs every check, and reports each problem. With `check.repair`, it also repairs what it can.
     pub(crate) async fn check_all(&self, check: Check, report: Reporter<'_>) -> Result<(), Error> {
         if !file::is_intact(&self.database, report).await.map_err(error)?
-            || !self.check_runs(check.repair, report).await?
+            || !self.check_segments(check.repair, report).await?
         {
             // The other checks would fail, or report only consequences of this damage.
             return Ok(());

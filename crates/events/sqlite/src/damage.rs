@@ -1,9 +1,7 @@
 //! Reads events around damaged rows and pages, and sets damaged ones aside (STORE-K12, K13).
 //!
 //! A row is damaged if its JSON fails its checksum, and a page if SQLite cannot read it. Readers skip such events, and
-//! note them in `Damage`, a list in memory. To *set aside* an event is to move its bytes from `esker_events` to
-//! `esker_damaged_events`. An *offset* (`seq`) is an event's position in the change log, and the primary key of its
-//! row.
+//! note them in [`Damage`]. Setting an event aside moves its bytes from `esker_events` to `esker_damaged_events`.
 //!
 //! A *request* is a deletion request (kind 5) or a request to vanish (kind 62). It keeps the store from accepting the
 //! events that it has deleted, and must do so even if it is damaged. So a request that is set aside keeps its author
@@ -171,7 +169,6 @@ pub(crate) fn aside(sql: &Connection, mut offsets: Vec<i64>) -> Result<Vec<i64>,
 
 /// Moves an event to `esker_damaged_events`. Returns `false` if the event is missing or intact.
 pub(crate) fn set_aside(sql: &Connection, seq: i64) -> Result<bool, Error> {
-    // `fetch` finds only intact events.
     if fetch(sql, seq)?.is_some() {
         return Ok(false);
     }

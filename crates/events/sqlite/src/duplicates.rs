@@ -1,8 +1,7 @@
 //! Recognises an exact copy of a stored event on the caller's thread, without the writer (STORE-W15).
 //!
-//! The *writer* is the one thread that runs all writes. This shortcut may miss a duplicate, which the writer then
-//! detects. It must never report one that a power cut or an earlier insert could remove. An *offset* (`seq`) is a
-//! position in the change log.
+//! This shortcut may miss a duplicate, which the writer then detects. It must never report one that a power cut or an
+//! earlier insert could remove.
 
 use std::sync::{
     Arc,
@@ -16,8 +15,8 @@ use esker_nostr::Event;
 use crate::{SqliteStore, keys::Key, view::newest_offset};
 
 /// Finds an event by its time and id prefix, up to the offset `?3`. `CROSS JOIN` makes SQLite read the tables in this
-/// order. It finds nothing while a request to vanish (NIP-62, which deletes all events of a key) is unfinished, because
-/// the vanished events keep their rows until then.
+/// order. It finds nothing while a request to vanish is unfinished, because the vanished events keep their rows until
+/// then.
 const FIND_COPY: &str = "
     SELECT json FROM esker_events_by_time CROSS JOIN esker_events USING (seq)
     WHERE time = ?1 AND id_order = ?2 AND seq <= ?3 AND NOT EXISTS (SELECT 1 FROM esker_vanishing)";
@@ -71,7 +70,7 @@ impl SqliteStore {
         // take effect first (STORE-W08). The writer refuses an expired event instead of calling it a duplicate.
         if self.short_read.is_zero()
             || self.inserts.pending.load(SeqCst) > 0
-            || is_expired(event.expiration(), self.writer.options.clock.now())
+            || is_expired(event.expiration(), self.shared.options.clock.now())
         {
             return false;
         }

@@ -4,9 +4,6 @@
 //! relay. This cache outlasts commits, because it follows the removals in the change log, also those of other
 //! processes.
 //!
-//! The *change log* records each stored and each removed event, and an *offset* is a position in it. A `Key` is an
-//! event's sort key in the indexes. Its field `seq` is the offset at which the event was stored.
-//!
 //! Each query reads one *snapshot* of the database, and queries on older and newer snapshots share the cache. Each
 //! first calls `EventCache::at`, which evicts the events that were removed up to its snapshot. An older snapshot must
 //! not put such an event back.

@@ -1,15 +1,8 @@
 //! Adds optional indexes, and builds them from the newest event back to the oldest (STORE-I01). The tag index
 //! of an older version is built again in the same way (STORE-K09).
 //!
-//! The *tag index* is an LSM tree. It is split into *shards* by key range, and each shard is flushed from memory into
-//! sorted *runs*. An optional index is a further set of rows in it. New events get those rows at once, and a *backfill*
-//! adds them for older events, one *slice* of events at a time.
-//!
-//! An event's `seq` is its offset in the change log. `IndexStates` lists the optional indexes with the progress of
-//! their backfills. Its `unbuilt` is the newest `seq` that the backfill has yet to index, so it counts down to 0.
-//!
-//! A row's `tag` is the number under which it is indexed, and its `mark` is a check value of its event's author. Older
-//! versions wrote no marks.
+//! An optional index is a further set of rows in the tag index. New events get those rows at once, and a backfill adds
+//! them for older events, one slice at a time. [`IndexStates::unbuilt`] counts down to 0 meanwhile.
 
 use std::{mem, time::Duration};
 
@@ -91,9 +84,9 @@ impl SqliteStore {
                 // Flush first. Each shard is complete in the file up to some `seq`, and must have no row there above
                 // it. `shards.least()` is the lowest such `seq`, so the backfill can write only once that has reached
                 // `unbuilt`. `usize::MAX` sets no limit on the rows of a flush.
-                let writer = self.writer.clone();
+                let shared = self.shared.clone();
                 let flush = move |savepoint: &mut Savepoint<'_>| {
-                    writer.flush(savepoint, SHARDS_PER_FLUSH, usize::MAX)
+                    shared.flush(savepoint, SHARDS_PER_FLUSH, usize::MAX)
                 };
                 self.database.write(flush).await?;
             } else if states.unbuilt() > 0 {
@@ -111,7 +104,7 @@ impl SqliteStore {
     /// Adds the missing rows of the newest unbuilt events. After an interruption, some rows are written
     /// twice, which is harmless.
     async fn build_slice(&self, states: IndexStates) -> Result<(), Error> {
-        let secret = self.writer.secret;
+        let secret = self.shared.secret;
         let mut missing = MissingRows {
             shards: vec![Vec::new(); SHARDS],
             rows: 0,
@@ -119,15 +112,15 @@ impl SqliteStore {
             states,
         };
 
-        // Each shard gets a new run, so collect enough rows to avoid tiny runs: at least a quarter of the rows that may
+        // Each shard gets a new segment, so collect enough rows to avoid tiny segments: at least a quarter of the rows that may
         // wait in memory for a flush.
-        while missing.after > 0 && missing.rows < SLICE_ROWS.max(self.writer.waiting_tag_rows / 4) {
+        while missing.after > 0 && missing.rows < SLICE_ROWS.max(self.shared.waiting_tag_rows / 4) {
             let derive = move |snapshot: &mut Snapshot<'_>| missing.derive(snapshot.connection(), secret);
             missing = self.database.read(Duration::MAX, derive).await?;
         }
 
         // Write whole shards, about `SLICE_ROWS` rows at a time. Each `merge` is one transaction, in which `add_all`
-        // stores the rows as new runs. The last one also records the progress.
+        // stores the rows as new segments. The last one also records the progress.
         let mut rows = Vec::new();
         while let Some(mut shard) = missing.shards.pop() {
             rows.append(&mut shard);
@@ -164,7 +157,6 @@ struct MissingRows {
 
 impl MissingRows {
     /// Derives the missing rows of the next older events, and moves `after` below them. It skips damaged events.
-    /// `secret` is the key with which the store hashes tags.
     fn derive(mut self, sql: &Connection, secret: Secret) -> Result<Self, Error> {
         let mut statement = sql.prepare_cached(
             "SELECT json, checksum, seq FROM esker_events WHERE seq <= ?1 ORDER BY seq DESC",

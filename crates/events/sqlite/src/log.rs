@@ -1,30 +1,28 @@
 //! The change log, which lists each accepted event and each removal in commit order.
 //!
-//! An *offset* (`seq`) is a position in the log, and the *epoch* identifies the log. The accepted events are the rows
-//! of `esker_events`, and the removals those of `esker_event_removals`. Both take their offsets from the sequence of
-//! `esker_events`. Old removals are *forgotten*, and a reader that has missed one must start again.
+//! The accepted events are the rows of `esker_events`, and the removals those of `esker_event_removals`. Both take their
+//! offsets from the sequence of `esker_events`. Old removals are *forgotten*, and a reader that has missed one must start
+//! again. `esker_event_forks` records each jump, from `last_offset` to `resumed_at`.
 //!
-//! After a loss of commits, as in a restore, the offsets *jump* ahead so that none is used twice. `esker_event_forks`
-//! records each jump, from `last_offset` to `resumed_at`.
-//!
-//! A *vanished* event is hidden at once by its author's request (NIP-62), and its rows are deleted later. Reading the
-//! log skips those events. It also skips corrupt events, and records them in `Damage`.
-//!
-//! Readers of the log can save their progress in the store, under a name. A *consumer* saves its position, and any
-//! reader can save a *state*, which is a blob in a format of its own.
+//! Reading the log skips [vanished](Vanishing) events. It also skips corrupt events, and records them in [`Damage`].
+
+mod readers;
 
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use esker_db_sqlite::{
     Error,
-    rusqlite::{self, Connection, OptionalExtension, Row, params, types::Type},
+    rusqlite::{self, Connection, OptionalExtension, Row, params},
 };
 use esker_events_api::{
     Accepted, Change, Gap, LogPage, LogPosition, PageLimits, Reason, Removal, damage::Damage,
 };
 use esker_nostr::{Canonical, EventId};
 
+pub(crate) use self::readers::{
+    forget_consumer, position_of, save_position, save_state, state_of, states_after,
+};
 use crate::{damage, vanishing::Vanishing, view::newest_offset, writing::remove::parse_stored};
 
 /// Takes the next offset from the `AUTOINCREMENT` counter of `esker_events`, without adding an event.
@@ -33,9 +31,8 @@ const NEXT_OFFSET: &str =
 
 /// Appends a removal to the log, and returns its offset.
 ///
-/// A reply belongs to the room (NIP-29 group) of its parent, even if the parent is removed. So the removal keeps the
-/// event's `room`. `was_public` is true if the event was in no room, and was not waiting for a missing parent to decide
-/// its room. It is stored only if the store assigns events to rooms (`has_audiences`), and is null otherwise.
+/// A reply belongs to the room of its parent, even if the parent is removed. So the removal keeps the event's `room`.
+/// `was_public` is stored only if the store assigns audiences, and is null otherwise.
 pub(crate) fn add_removal(
     sql: &Connection,
     (id, room): (EventId, Option<&str>),
@@ -263,69 +260,6 @@ pub(crate) fn page(
         next: position.at(up_to),
         is_end,
     })
-}
-
-/// The saved position of a consumer.
-pub(crate) fn position_of(sql: &Connection, consumer: &str) -> Result<Option<LogPosition>, Error> {
-    let position = sql
-        .prepare_cached("SELECT position FROM esker_event_consumers WHERE name = ?1")?
-        .query_one([consumer], |row| row.get::<_, String>(0))
-        .optional()?;
-    let parse = |text: String| {
-        text.parse()
-            .map_err(|error| rusqlite::Error::FromSqlConversionFailure(0, Type::Text, Box::new(error)).into())
-    };
-    position.map(parse).transpose()
-}
-
-/// Saves a consumer's position, unless it has saved a later one.
-pub(crate) fn save_position(sql: &Connection, consumer: &str, position: LogPosition) -> Result<(), Error> {
-    if position_of(sql, consumer)?.is_none_or(|saved| position.continues(&saved)) {
-        sql.prepare_cached("INSERT OR REPLACE INTO esker_event_consumers (name, position) VALUES (?1, ?2)")?
-            .execute(params![consumer, position.to_string()])?;
-    }
-    Ok(())
-}
-
-/// Forgets a consumer, and returns whether it existed.
-pub(crate) fn forget_consumer(sql: &Connection, consumer: &str) -> Result<bool, Error> {
-    let forget = "DELETE FROM esker_event_consumers WHERE name = ?1";
-    Ok(sql.prepare_cached(forget)?.execute([consumer])? > 0)
-}
-
-/// The saved state of a reader.
-pub(crate) fn state_of(sql: &Connection, name: &str) -> Result<Option<Vec<u8>>, Error> {
-    let mut select = sql.prepare_cached("SELECT state FROM esker_event_reader_states WHERE name = ?1")?;
-    Ok(select.query_one([name], |row| row.get(0)).optional()?)
-}
-
-/// Returns up to 100 of the readers' states whose names start with `prefix` and sort after `after`.
-///
-/// No UTF-8 text has the byte `ff`, so `prefix` followed by that byte sorts after every name with the prefix.
-pub(crate) fn states_after(
-    sql: &Connection,
-    prefix: &str,
-    after: &str,
-) -> Result<esker_events_api::States, Error> {
-    let mut select = sql.prepare_cached(
-        "SELECT name, state FROM esker_event_reader_states \
-         WHERE name >= max(?1, ?2) AND name <> ?2 AND name < ?1 || x'ff' ORDER BY name LIMIT 100",
-    )?;
-    let states = select.query_map([prefix, after], |row| Ok((row.get(0)?, row.get(1)?)))?;
-    Ok(states.collect::<Result<_, _>>()?)
-}
-
-/// Saves or removes the state of a reader.
-pub(crate) fn save_state(sql: &Connection, name: &str, state: Option<&[u8]>) -> Result<(), Error> {
-    match state {
-        Some(state) => sql
-            .prepare_cached("INSERT OR REPLACE INTO esker_event_reader_states VALUES (?1, ?2)")?
-            .execute(params![name, state])?,
-        None => sql
-            .prepare_cached("DELETE FROM esker_event_reader_states WHERE name = ?1")?
-            .execute([name])?,
-    };
-    Ok(())
 }
 
 #[cfg(test)]

@@ -1,8 +1,5 @@
 //! Reads that the SQLite event store rarely needs: its secret, its statistics, its expired events, and the authors who
 //! have no relay list.
-//!
-//! The `esker_events_by_*` tables are the store's indexes. Their rows name an event by its `seq`, which is its offset
-//! in the change log, and an author by the first 64 bits of the public key.
 
 use std::collections::HashSet;
 
@@ -66,9 +63,7 @@ pub(crate) fn stats(sql: &Connection) -> Result<Stats, Error> {
         stats.kinds.push(kind);
     }
 
-    // The index by time can have two *halves*: one for public events, and one for the events of rooms (NIP-29 groups),
-    // whose times are shifted into a separate range. It is split only once those events have been filed under their
-    // rooms (`are_assigned`). `half.times` returns a half's whole range, and `created_at` undoes the shift.
+    // The index by time has two halves only once the store assigns audiences.
     let mut ends = sql.prepare_cached(ENDS)?;
     for half in Reach::ALL.halves(|| audiences::are_assigned(sql))? {
         let times = half.times(i64::MIN, i64::MAX);
@@ -83,8 +78,6 @@ pub(crate) fn stats(sql: &Connection) -> Result<Stats, Error> {
 /// Returns the authors who have an event other than a gift wrap, but no relay list (NIP-65, also called an *outbox*),
 /// sorted by public key (STORE-K03). This scans the index by kind, and reads one event of each author.
 pub(crate) fn authors_missing_outbox(sql: &Connection) -> Result<Vec<PublicKey>, Error> {
-    // A request to vanish (NIP-62) hides its author's events at once, and their rows are deleted later.
-    // `vanishing.stored` returns an event's JSON unless it is hidden in this way.
     let vanishing = Vanishing::read(sql)?;
     // Returns the authors of a statement's rows that are not in `done`, and adds them to `done`. The index lacks the
     // whole public key, so it is taken from the author's first visible event.

@@ -1,13 +1,9 @@
 //! The quarantine: one table that no query reads (STORE-Q01 to Q03).
 //!
-//! The quarantine keeps the events of bans and other removals, so that they can be restored. A *case* is the number
-//! under which the events of one removal are kept, and a row's `cursor` is an increasing number that orders them.
-//! Deletion requests (kind 5) and requests to vanish (kind 62) never enter it, because they must go on blocking events
-//! (`quarantine::takes`).
+//! A row's `cursor` is an increasing number that orders the events of a case.
 //!
-//! The `Quarantine` trait has two more tasks. It *sets aside* damaged events, which moves their bytes out of the store.
-//! And it lists and adds the *honoured* requests to vanish: those in force on this store, which have a row in
-//! `esker_vanishes`. An *offset* (`seq`) is a position in the change log.
+//! The [`Quarantine`] trait has two more tasks. It sets aside damaged events, and it lists and adds the honoured requests
+//! to vanish, which have a row in `esker_vanishes`.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -51,18 +47,17 @@ const FIND: &str =
     "SELECT cursor, id, json FROM esker_quarantine WHERE (id = ?1 OR address = ?1) AND +case_number <> -1";
 const VERSIONS: &str = "SELECT cursor, id, json FROM esker_quarantine WHERE owner = ?1 AND +case_number = -1";
 const TAKE: &str = "DELETE FROM esker_quarantine WHERE id = ?1 RETURNING cursor, id, json";
-/// An event's `owner` is the key that may delete it: its author, or the recipient of a gift wrap.
 const HAS_EVENTS: &str =
     "SELECT EXISTS (SELECT 1 FROM esker_quarantine WHERE owner = ?1 AND time <= ?2 AND +case_number <> -1)";
 
-/// Decodes a row with the columns `cursor`, `id` and `json` into a `Held`, an event in the quarantine.
+/// Decodes a row with the columns `cursor`, `id` and `json`.
 fn held(row: &Row<'_>) -> Result<Held, DatabaseError> {
     let json = Bytes::copy_from_slice(blob(row, 2)?);
     Ok(Held::new(row.get(0)?, EventId(row.get(1)?), json))
 }
 
 /// Runs `FIND`, `VERSIONS` or `TAKE` for each key, and returns the rows in the order of their cursors, without duplicates.
-fn each(sql: &Connection, statement: &str, keys: &[[u8; 32]]) -> Result<Vec<Held>, DatabaseError> {
+fn query_each_key(sql: &Connection, statement: &str, keys: &[[u8; 32]]) -> Result<Vec<Held>, DatabaseError> {
     let mut statement = sql.prepare_cached(statement)?;
     let mut found = BTreeMap::new();
     for key in keys {
@@ -105,7 +100,7 @@ impl SqliteStore {
         ids: &[[u8; 32]],
         to: Destination,
     ) -> Result<u64, ReleaseFailure> {
-        let taken = each(savepoint.connection(), TAKE, ids)?;
+        let taken = query_each_key(savepoint.connection(), TAKE, ids)?;
         // `Held::event` skips a row whose event is damaged.
         let events = || taken.iter().filter_map(Held::event);
 
@@ -135,7 +130,6 @@ impl SqliteStore {
 }
 
 impl Quarantine for SqliteStore {
-    /// Moves events from the store into a case, and returns how many it moved.
     fn hold(&self, case: i64, ids: Vec<EventId>) -> BoxFuture<'_, Result<u64, Error>> {
         Box::pin(async move {
             let mut seqs: Vec<i64> = self
@@ -145,17 +139,14 @@ impl Quarantine for SqliteStore {
                 .collect();
             seqs.sort_unstable();
 
-            // The write needs a complete memtable (the tag index's unflushed rows). Filling it here keeps that work off
-            // the writer thread. The early checkpoint keeps the WAL short, because writes wait for checkpoints.
+            // The write needs a complete memtable. Filling it here keeps that work off the writer thread. The early
+            // checkpoint keeps the WAL short, because writes wait for checkpoints.
             self.catch_up().await.map_err(error)?;
             self.database.checkpoint_early();
 
-            let moved = self.write(move |writer, savepoint| {
-                // If the file has a size limit, `headroom.check` fails a write that has taken the reserved pages.
+            let moved = self.write(move |shared, savepoint| {
                 let headroom = Headroom::measure(savepoint)?;
                 let sql = savepoint.connection();
-                // A request to vanish hides its author's events at once, and their rows are deleted later. `vanishing`
-                // knows which rows are hidden.
                 let vanishing = Vanishing::read(sql)?;
 
                 let mut moved = Vec::new();
@@ -169,7 +160,7 @@ impl Quarantine for SqliteStore {
                     }
                 }
 
-                let removed = writer.remove_slice(savepoint, &moved, Reason::Erased)?;
+                let removed = shared.remove_slice(savepoint, &moved, Reason::Erased)?;
                 headroom.check(savepoint, Priority::Urgent)?;
                 Ok(removed)
             });
@@ -177,7 +168,6 @@ impl Quarantine for SqliteStore {
         })
     }
 
-    /// Adds events from another store's quarantine to a case.
     fn put(&self, case: i64, events: Vec<Arc<Event>>) -> BoxFuture<'_, Result<(), Error>> {
         let write = move |savepoint: &mut Savepoint<'_>| {
             let mut events = events.iter().filter(|event| quarantine::takes(&***event));
@@ -186,7 +176,6 @@ impl Quarantine for SqliteStore {
         Box::pin(async move { self.database.write(write).await.map_err(error) })
     }
 
-    /// Moves events out of their cases: back into the store, into another case, or nowhere.
     fn release(&self, ids: Vec<EventId>, to: Destination) -> BoxFuture<'_, Result<u64, Error>> {
         let store = self.clone();
         let ids: Vec<_> = ids.iter().map(|id| id.0).collect();
@@ -212,10 +201,9 @@ impl Quarantine for SqliteStore {
         self.read_snapshot(move |sql| Ok(sql.prepare_cached(SIZE)?.query_one([case], |row| row.get(0))?))
     }
 
-    /// Returns events of the store, not of the quarantine, that expire by `until`, the earliest first. It skips damaged
-    /// events, and records them.
+    /// Skips damaged events, and records them.
     fn expired(&self, until: i64, limit: u16) -> BoxFuture<'_, Result<Vec<EventId>, Error>> {
-        let memtable = Arc::clone(&self.writer.memtable);
+        let memtable = Arc::clone(&self.shared.memtable);
         self.read_snapshot(move |sql| {
             let mut statement = sql.prepare_cached(EXPIRED)?;
             let mut rows = statement.query([until])?;
@@ -230,7 +218,6 @@ impl Quarantine for SqliteStore {
         })
     }
 
-    /// Returns a page of a case's events, after the cursor `after`.
     fn read(&self, case: i64, after: i64, limits: PageLimits) -> BoxFuture<'_, Result<Vec<Held>, Error>> {
         self.read_snapshot(move |sql| {
             let mut statement = sql.prepare_cached(READ)?;
@@ -256,7 +243,7 @@ impl Quarantine for SqliteStore {
             .map(|id| id.0)
             .chain(addresses.iter().map(address_key))
             .collect();
-        self.read_snapshot(move |sql| each(sql, FIND, &keys))
+        self.read_snapshot(move |sql| query_each_key(sql, FIND, &keys))
     }
 
     fn has_events_of(&self, owner: PublicKey, until: i64) -> BoxFuture<'_, Result<bool, Error>> {
@@ -267,18 +254,17 @@ impl Quarantine for SqliteStore {
     }
 
     fn keep_versions(&self, rule: &Arc<VersionRule>) {
-        self.writer.version_rules.add(rule);
+        self.shared.version_rules.add(rule);
     }
 
     fn versions(&self, author: PublicKey) -> BoxFuture<'_, Result<Vec<Held>, Error>> {
-        self.read_snapshot(move |sql| each(sql, VERSIONS, &[author.0]))
+        self.read_snapshot(move |sql| query_each_key(sql, VERSIONS, &[author.0]))
     }
 
-    /// Returns the offset and the first bytes of each damaged event that reads have recorded, and that is still in the
-    /// store. The record is kept in memory, with the memtable.
+    /// The record of damaged events is kept in memory, with the memtable.
     fn damaged(&self) -> BoxFuture<'_, Result<Vec<(i64, Bytes)>, Error>> {
         Box::pin(async move {
-            let damage = self.writer.memtable.damage();
+            let damage = self.shared.memtable.damage();
             let offsets: Vec<i64> = damage.list().iter().map(|(offset, _)| *offset).collect();
 
             // Drop the recorded events that were set aside since, perhaps by another process.
@@ -298,8 +284,6 @@ impl Quarantine for SqliteStore {
         })
     }
 
-    /// Puts the request to vanish at `offset` in force. This engine does not need the last argument, the request's
-    /// `created_at`.
     fn honour_request(&self, offset: i64, author: PublicKey, _: i64) -> BoxFuture<'_, Result<(), Error>> {
         let write = move |savepoint: &mut Savepoint<'_>| {
             savepoint

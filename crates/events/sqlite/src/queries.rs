@@ -3,24 +3,21 @@
 //!
 //! An entry is only a candidate, because index keys are hashes and a scan may cover only some of a filter's
 //! conditions. So each candidate's event is read and compared with the filter. Counts and index-only results
-//! skip that read where the entry is *proven*: it alone shows that its event matches (`proof.rs`). The code also
-//! calls an entry a *row*.
+//! skip that read where the entry is *proven*: it alone shows that its event matches (`proof.rs`).
 //!
-//! A query is read in pages, and `Progress` is its cursor: the position `after` which it continues, and the events
-//! `remaining` under each filter's limit. A `Sink` consumes the matches. A `View` is one snapshot of the file together
-//! with the *memtable*, which has the tag index's unflushed rows. A cheap query starts on its caller's thread, and
-//! continues on a *reader* thread if it takes too long.
+//! A query is read in pages from a [`View`], and [`Progress`] is its cursor. A [`Sink`] consumes the matches.
 //!
-//! A *sort key* is an event's time and the first 64 bits of its id. A *group* is all candidates with the same sort key,
-//! from any filter. It is nearly always one event, because different ids rarely share 64 bits. `seq` is an event's
-//! offset in the change log, and a `Key` is a sort key together with a `seq`.
+//! A *group* is all candidates with the same sort key, from any filter. It is nearly always one event, because different
+//! ids rarely share their first 64 bits.
 
 mod budget;
 pub(crate) mod counting;
 mod feed;
 pub(crate) mod index_scan;
+mod lookup;
 mod memtable_scan;
 mod merge;
+pub(crate) mod overview;
 mod plan;
 mod proof;
 #[cfg(test)]
@@ -35,7 +32,7 @@ use esker_db_sqlite::{Error, rusqlite::CachedStatement};
 use esker_events_api::{Position, Progress};
 use esker_nostr::{Canonical, EventFields};
 
-pub(crate) use self::sinks::Take;
+pub(crate) use self::{budget::PageResult, sinks::Take};
 use crate::{
     keys::Key,
     queries::{
@@ -61,13 +58,22 @@ pub(crate) enum StopReason {
     Stale,
 }
 
+/// What a query must read of each match.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReadMode {
+    Events,
+    /// A proven index entry suffices.
+    Entries,
+    /// A proven index entry suffices if it has the whole id.
+    EntriesWithIds,
+}
+
 /// The index scans of a query that leaves its caller's thread. A reader continues them, unless the store has
 /// changed meanwhile.
 pub(crate) struct SuspendedMerge {
     merge: Merge,
-    /// The mode in which the scans were started: see `proofs` in `execute`.
-    proofs: Option<bool>,
-    /// The newest `seq` of the snapshot in which the scans ran.
+    mode: ReadMode,
+    /// The newest offset of the snapshot in which the scans began.
     last: i64,
     /// The state of the tag index in that snapshot.
     shards: Shards,
@@ -75,8 +81,8 @@ pub(crate) struct SuspendedMerge {
 
 impl SuspendedMerge {
     /// Returns `true` if the scans can continue in `view`: neither their mode nor the store has changed.
-    fn is_valid(&self, view: &View<'_>, proofs: Option<bool>) -> Result<bool, Error> {
-        Ok(self.proofs == proofs && self.last == view.last && self.shards == *view.shards()?)
+    fn is_valid(&self, view: &View<'_>, mode: ReadMode) -> Result<bool, Error> {
+        Ok(self.mode == mode && self.last == view.last && self.shards == *view.shards()?)
     }
 }
 
@@ -103,17 +109,20 @@ pub(crate) fn execute<S: Sink>(
     let began = Instant::now();
 
     // An index entry does not show that its event has expired. So entries suffice only if the sink accepts them, and
-    // the view can list all such hidden events. `proofs` is `None` if every event must be read. Otherwise proven
-    // entries suffice, and the value says whether they must have whole ids.
+    // the view can list all such hidden events.
     let hidden = if S::TAKES_ROWS { view.hidden()? } else { None };
-    let proofs = hidden.as_ref().map(|_| sink.needs_ids());
+    let mode = match hidden {
+        None => ReadMode::Events,
+        Some(_) if sink.needs_ids() => ReadMode::EntriesWithIds,
+        Some(_) => ReadMode::Entries,
+    };
     let mut merge = match suspended.take() {
-        Some(suspended) if suspended.is_valid(view, proofs)? => suspended.merge,
-        _ => Merge::begin(view, progress, proofs, cost)?,
+        Some(suspended) if suspended.is_valid(view, mode)? => suspended.merge,
+        _ => Merge::begin(view, progress, mode, cost)?,
     };
 
-    // Each page starts its scans again. If that took longer than `time`, the page runs for equally long, or a query
-    // would spend most of its total time on starts (STORE-K05). `may_run_long` is true only on a reader thread.
+    // Each page starts its scans again. If that took longer than `time`, the page continues for equally long, or a query
+    // would spend most of its total time on starts (STORE-K05).
     let may_extend = view.may_run_long && !time.is_zero();
     let time = if may_extend {
         time.max(began.elapsed())
@@ -137,9 +146,9 @@ pub(crate) fn execute<S: Sink>(
     let mut group = Vec::new();
     let mut since_clock_check = 0_u32;
     while let Some(key) = merge.next_group(view, emitter.progress, &mut group, cost)? {
-        let mut taken = match emitter.by_row(key, &group)? {
+        let mut taken = match emitter.emit_proven_group(key, &group)? {
             Some(taken) => taken,
-            None => emitter.by_events(key, &group, &merge, cost)?,
+            None => emitter.emit_events(key, &group, &merge, cost)?,
         };
         since_clock_check += 1;
 
@@ -154,10 +163,10 @@ pub(crate) fn execute<S: Sink>(
                     return Ok(false);
                 }
                 // The entry is not consumed if the sink needs its event (`None`), or is full.
-                let answer = emitter.row(entry, [filter])?;
-                taken = answer.unwrap_or(Take::More);
+                let outcome = emitter.emit_entry(entry, [filter])?;
+                taken = outcome.unwrap_or(Take::More);
                 since_clock_check += 1;
-                Ok(answer.is_some_and(|answer| answer != Take::Full))
+                Ok(outcome.is_some_and(|outcome| outcome != Take::Full))
             })?;
         }
         if taken != Take::More {
@@ -170,7 +179,7 @@ pub(crate) fn execute<S: Sink>(
                 if !view.may_run_long {
                     *suspended = Some(SuspendedMerge {
                         merge,
-                        proofs,
+                        mode,
                         last: view.last,
                         shards: view.shards()?.clone(),
                     });
@@ -206,7 +215,7 @@ struct Emitter<'g, 'c, S> {
 
 impl<S: Sink> Emitter<'_, '_, S> {
     /// Emits a group of candidates from its index entries alone. Returns `None` if the events must be read.
-    fn by_row(&mut self, key: Key, group: &[Candidate]) -> Result<Option<Take>, Error> {
+    fn emit_proven_group(&mut self, key: Key, group: &[Candidate]) -> Result<Option<Take>, Error> {
         let Some(entry) = group[0].proven.filter(|_| S::TAKES_ROWS) else {
             return Ok(None);
         };
@@ -222,12 +231,12 @@ impl<S: Sink> Emitter<'_, '_, S> {
             return Ok(None);
         }
 
-        self.row(entry, group.iter().map(|candidate| candidate.filter))
+        self.emit_entry(entry, group.iter().map(|candidate| candidate.filter))
     }
 
     /// Emits an entry that is a proven match of `filters`, which are indexes into the query's filters. It skips the
     /// entry if its event is too new, expired or removed. Returns `None` if the sink needs the event.
-    fn row(
+    fn emit_entry(
         &mut self,
         entry: IndexEntry,
         filters: impl IntoIterator<Item = usize>,
@@ -254,7 +263,7 @@ impl<S: Sink> Emitter<'_, '_, S> {
     }
 
     /// Reads the events of a group of candidates, and emits those that match.
-    fn by_events(
+    fn emit_events(
         &mut self,
         key: Key,
         group: &[Candidate],

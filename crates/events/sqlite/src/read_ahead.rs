@@ -1,8 +1,6 @@
 //! Reads events that are neighbours in the file with one statement (STORE-F09). Most events arrive in the
 //! order of their times, so a scan by time needs adjacent rows, and would otherwise search the table for
 //! each.
-//!
-//! An event's offset, `seq`, is the primary key of its row.
 
 use esker_db_sqlite::{Error, rusqlite::Connection};
 use esker_events_api::recent::Stored;

@@ -1,11 +1,7 @@
 //! Removes many events in slices, so that other writes run in between.
 //!
-//! One write removes one *slice* of at most `SLICE` events. A *sweep* is the periodic cleanup, the store's
-//! `delete_expired`. The *change log* records insertions and removals for readers that follow the store. An event's
-//! *offset*, or `seq`, is its position in that log, and identifies its row.
-//!
-//! A request to vanish (NIP-62) works in two phases. Its commit hides the owner's events at once, and they count as
-//! *vanished*. Their rows are deleted later, by this file, and the request is *unfinished* until then.
+//! A request to vanish works in two phases. Its commit hides the owner's events at once. This file deletes their rows
+//! later, and then finishes the [`UnfinishedVanish`].
 
 use std::{mem, time::Duration};
 
@@ -16,7 +12,7 @@ use esker_nostr::Canonical;
 
 use crate::{
     SqliteStore, log, maintenance, observers,
-    queries::Take,
+    queries::{PageResult, Take},
     store::error,
     vanishing::UnfinishedVanish,
     view::Scope,
@@ -49,10 +45,12 @@ impl SqliteStore {
                 }
             };
             let time_limit = PageLimits::default().time;
-            // `run` passes each match to `collect`, until the slice is full or the time is up. It returns the list and
-            // the closure, the query for the remaining events if there is one, and the newest offset, which is unused.
-            let ((found, _), rest, _) = self
-                .run(query, scope, Some(time_limit), (Vec::new(), collect))
+            let PageResult {
+                sink: (found, _),
+                next: rest,
+                ..
+            } = self
+                .read_page(query, scope, Some(time_limit), (Vec::new(), collect))
                 .await?;
 
             removed += self.remove_slice(found, reason).await?;
@@ -63,7 +61,7 @@ impl SqliteStore {
 
     /// Removes the events that have expired by now, and returns their number.
     pub(crate) async fn remove_expired(&self) -> Result<u64, Error> {
-        let now = self.writer.options.clock.now();
+        let now = self.shared.options.clock.now();
         let mut removed = 0;
         let mut previous = Vec::new();
         loop {
@@ -87,8 +85,8 @@ impl SqliteStore {
 
     /// Deletes the change log's records of removals that are past its retention, and old ephemeral events.
     pub(crate) async fn trim_log(&self) -> Result<(), Error> {
-        let now = self.writer.options.clock.now();
-        let before = self.writer.options.forgets_before(now);
+        let now = self.shared.options.clock.now();
+        let before = self.shared.options.forgets_before(now);
         let has_old = move |snapshot: &mut Snapshot<'_>| {
             let sql = snapshot.connection();
             Ok::<_, DatabaseError>(
@@ -118,8 +116,8 @@ impl SqliteStore {
             })
             .await?;
 
-            // The quarantine keeps removed events so that they can be restored. The owner's events up to the request's
-            // date (`before`) are deleted from it too. The write that deletes the last slice finishes the request.
+            // The owner's events up to the request's date are deleted from the quarantine too. The write that deletes
+            // the last slice finishes the request.
             let finish = move |savepoint: &mut Savepoint<'_>| {
                 let sql = savepoint.connection();
                 let is_last =
@@ -136,8 +134,6 @@ impl SqliteStore {
 
     /// Runs [`remove_vanished`](Self::remove_vanished) on its own thread. If it fails, the next sweep removes
     /// the rest.
-    ///
-    /// `self.removing` runs at most one such thread. If that thread is busy, it repeats the work afterwards.
     pub(crate) fn remove_vanished_in_background(&self) {
         let store = self.clone();
         self.removing.start("esker-removal", async move || {
@@ -155,7 +151,7 @@ impl SqliteStore {
         if seqs.is_empty() {
             return Ok(0);
         }
-        self.write(move |writer, savepoint| writer.remove_slice(savepoint, &seqs, reason))
+        self.write(move |shared, savepoint| shared.remove_slice(savepoint, &seqs, reason))
             .await
             .map_err(error)
     }

@@ -4,17 +4,8 @@
 //! The index of tags is a separate structure (see `tag_index.rs`). The table `esker_unpacked_tag_rows` holds only the
 //! tag rows that an older version wrote, and `of` derives none for it.
 //!
-//! An `IndexRow` is a row of any of these tables: the table's position in `TABLES`, the event's offset (`seq`), and
-//! up to seven numbers for the other columns:
-//!
-//! - `time` is the event's `created_at`. For an event of a room (NIP-29), it is shifted below all other times.
-//! - `id_order` is the first 64 bits of the id, inverted. A backward scan thus returns the newest events first, and
-//!   those of equal time by ascending id.
-//! - `author` is the first 64 bits of the author's public key.
-//! - `address` is a hash of the kind, author and `d` tag that the versions of a replaceable event share.
-//! - `target` is a hash of an id or an address that a deletion request (NIP-09) names.
-//!
-//! The hashes are keyed with the file's `Secret`, so that nobody can construct collisions.
+//! An [`IndexRow`] is a row of any of these tables. The columns `time` and `id_order` are those of the event's [`Key`].
+//! `author`, `address` and `target` are [lookup keys](keys), the last of an id or an address that a deletion request names.
 
 use std::sync::LazyLock;
 

@@ -1,19 +1,6 @@
-//! `SqliteStore`, which implements the `EventStore` trait by reads and writes on a `Database`. That *database
-//! handle* has one writer and a pool of reader threads.
+//! [`SqliteStore`], which implements the [`EventStore`] trait by reads and writes on a [`Database`].
 //!
-//! Most methods delegate to `impl SqliteStore` blocks in other modules. These terms matter in this file:
-//!
-//! - An *offset*, or `seq`, is an event's number in the order of commits.
-//! - The *memtable* holds the newest rows of the tag index in memory. They can be derived again from the events.
-//! - A request to vanish (NIP-62) hides its author's events at once. The rows of these *vanished* events are removed
-//!   later.
-//! - A *sweep* is a call of `delete_expired`, which also does such deferred work.
-//! - An *observer* is a callback that receives the changes of each commit.
-//! - An event's *audience* is the room (NIP-29 group) to which it belongs. `Reaches` says which rooms a query covers,
-//!   and its default covers all events.
-//! - An *outline* is a query's result without the events' JSON.
-//! - `run` executes a query, and passes each match to a *sink*, which it returns first in its result. Its `Scope` is
-//!   `Visible` for the events that queries return, or `Stored` to include hidden expired ones.
+//! Most methods delegate to `impl SqliteStore` blocks in other modules.
 
 use std::{
     collections::HashMap,
@@ -39,6 +26,7 @@ use esker_events_api::{
 use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, PublicKey, negentropy::Answer};
 
 use crate::{
+    Settings,
     background::Background,
     duplicates::InsertProgress,
     event_cache::EventCache,
@@ -52,63 +40,14 @@ use crate::{
         maintenance::{PURGE_AFTER, SWEEP_ROWS},
     },
     view::{Scope, newest_offset},
-    writing::{BatchResult, EventWriter},
+    writing::{BatchResult, SharedState},
 };
-
-/// The settings of this engine, beside the options that every engine takes.
-#[derive(Debug, Clone)]
-pub struct Settings {
-    /// The options of the database handle.
-    pub database: esker_db_sqlite::Options,
-    /// The capacity of the tag index's memtable, in rows. After a restart, its rows are derived again from
-    /// the events, which takes a fraction of a second. Each takes
-    /// [`WAITING_ROW_BYTES`](crate::WAITING_ROW_BYTES).
-    pub waiting_tag_rows: usize,
-    /// Removes the rows of vanished events in the background (STORE-D07), also those that an earlier process
-    /// left: each insert looks for them. Otherwise, only [`finish_removals`](EventStore::finish_removals) and
-    /// the sweeps remove them. That suits short work beside a relay, whose observers then hear of the
-    /// removals.
-    pub background_removal: bool,
-    /// The time for which a query with few look-ups may run on the thread of its caller, while a reader is
-    /// free. That saves two context switches. A reader continues a query that takes longer. With zero,
-    /// readers do all the work.
-    pub short_read: Duration,
-}
-
-impl Default for Settings {
-    fn default() -> Self {
-        Self {
-            database: esker_db_sqlite::Options::default(),
-            waiting_tag_rows: 600_000,
-            background_removal: true,
-            short_read: Duration::from_millis(2),
-        }
-    }
-}
-
-impl Settings {
-    /// The settings of an app: one reader, small caches, and few rows to derive after a start.
-    pub fn small() -> Self {
-        Self {
-            database: esker_db_sqlite::Options {
-                readers: 1,
-                writer_cache: 4_000,
-                reader_cache: 2_000,
-                wal_limit: 8 << 20,
-                ..Default::default()
-            },
-            waiting_tag_rows: 20_000,
-            ..Self::default()
-        }
-    }
-}
 
 /// An event store on one file; clones share it.
 #[derive(Clone)]
 pub struct SqliteStore {
     pub(crate) database: Database,
-    /// The options, the memtable and the event cache, which queries use too.
-    pub(crate) writer: EventWriter,
+    pub(crate) shared: SharedState,
     pub(crate) observers: Arc<Observers>,
     /// Tracks this store's inserts, for recognising duplicates without a write.
     pub(crate) inserts: Arc<InsertProgress>,
@@ -136,19 +75,18 @@ impl SqliteStore {
     ///
     /// [`close`](EventStore::close) closes the handle, for the other components too.
     pub fn on(database: Database, options: Options, settings: &Settings) -> Result<Self, Error> {
-        // The hashes in the indexes are keyed with this secret of the file, so that nobody can construct collisions.
         let secret = block_on(database.read(Duration::MAX, maintenance::secret)).map_err(error)?;
         // The shared list of the corrupt events that reads have met.
         let damage = Arc::default();
         let observers = Arc::new(Observers::new(options.clock.clone(), Arc::clone(&damage)));
-        // Reconciliation (NIP-77) uses precomputed sums of ids, which a file of an older version lacks.
+        // A file of an older version lacks the sums of ids.
         block_on(sums::ensure_built(&database)).map_err(error)?;
 
         let cached_bytes = options.cached_bytes;
         let recent = Recent::new(cached_bytes);
         Ok(Self {
             database,
-            writer: EventWriter {
+            shared: SharedState {
                 options: Arc::new(options),
                 version_rules: Arc::default(),
                 secret,
@@ -217,7 +155,7 @@ impl SqliteStore {
         events: &[Arc<Event>],
         priority: Priority,
     ) -> Result<Vec<Outcome>, DatabaseError> {
-        self.insert_moving(savepoint, (events, &audience::PendingMoves::default()), priority)
+        self.insert_moving(savepoint, events, &audience::PendingMoves::default(), priority)
     }
 
     /// Like [`insert_with`](Self::insert_with), but also gives an audience to the stored events that the
@@ -225,7 +163,8 @@ impl SqliteStore {
     pub(crate) fn insert_moving(
         &self,
         savepoint: &mut Savepoint<'_>,
-        events: (&[Arc<Event>], &audience::PendingMoves),
+        events: &[Arc<Event>],
+        lacking: &audience::PendingMoves,
         priority: Priority,
     ) -> Result<Vec<Outcome>, DatabaseError> {
         let BatchResult {
@@ -233,13 +172,12 @@ impl SqliteStore {
             changes,
             newest,
             is_vanishing,
-        } = self.writer.insert_batch(savepoint, events, priority)?;
+        } = self.shared.insert_batch(savepoint, events, lacking, priority)?;
         self.observers.tell_after_commit(savepoint, changes)?;
 
-        // `newest` is the newest offset after the batch. `is_vanishing` is true while vanished events have rows.
         let store = self.clone();
         savepoint.after_commit(move || {
-            if store.writer.memtable.is_behind(newest) {
+            if store.shared.memtable.is_behind(newest) {
                 store.catch_up_in_background();
             }
             if is_vanishing && store.background_removal {
@@ -251,7 +189,7 @@ impl SqliteStore {
 
     /// The number of rows in this process's memtable.
     pub fn waiting_tag_rows(&self) -> usize {
-        self.writer.memtable.len()
+        self.shared.memtable.len()
     }
 
     /// The cost of the last query, count or snapshot that ended: for tests, and to examine a slow filter.
@@ -262,15 +200,15 @@ impl SqliteStore {
     /// Runs a write, and calls the observers with its changes after the commit.
     pub(crate) async fn write<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&EventWriter, &mut Savepoint<'_>) -> Result<(T, Vec<Change>), DatabaseError>
+        work: impl FnOnce(&SharedState, &mut Savepoint<'_>) -> Result<(T, Vec<Change>), DatabaseError>
         + Send
         + 'static,
     ) -> Result<T, DatabaseError> {
-        let writer = self.writer.clone();
+        let shared = self.shared.clone();
         let observers = self.observers.clone();
         self.database
             .write(move |savepoint: &mut Savepoint<'_>| {
-                let (value, changes) = work(&writer, savepoint)?;
+                let (value, changes) = work(&shared, savepoint)?;
                 observers.tell_after_commit(savepoint, changes)?;
                 Ok(value)
             })
@@ -288,15 +226,18 @@ impl SqliteStore {
             Take::More
         };
         let query = Query::new([Filter::default().ids(ids)]);
-        // The sink is the map together with the closure that fills it. `None` sets no time limit for a page.
-        let ((offsets, _), ..) = self.run(query, scope, None, (HashMap::new(), note)).await?;
+        // The sink is the map together with the closure that fills it.
+        let (offsets, _) = self
+            .read_page(query, scope, None, (HashMap::new(), note))
+            .await?
+            .sink;
         Ok(offsets)
     }
 
     /// Fills the memtable up to the newest commit. It lacks rows after the first write of this process, and
     /// after a write of another process.
     pub(crate) async fn catch_up(&self) -> Result<(), DatabaseError> {
-        let memtable = Arc::clone(&self.writer.memtable);
+        let memtable = Arc::clone(&self.shared.memtable);
         let derive = move |snapshot: &mut Snapshot<'_>| {
             let newest = newest_offset(snapshot.connection())?;
             memtable.derive(snapshot.connection(), newest)
@@ -364,7 +305,6 @@ impl EventStore for SqliteStore {
         self.has_durable_copy(event)
     }
 
-    /// Begins a write turn: a transaction in which the caller reads and writes while other writers wait.
     fn begin_turn(&self) -> BoxFuture<'_, Result<Begun<'_>, Error>> {
         Box::pin(crate::write_turn::begin(self))
     }
@@ -389,9 +329,9 @@ impl EventStore for SqliteStore {
 
     fn count_page(&self, query: Query) -> BoxFuture<'_, Result<(u64, Option<Query>), Error>> {
         Box::pin(async move {
-            // `true` includes the events of rooms. The unused value is the newest offset.
-            let (counted, next, _) = self.count_within(query, true).await?;
-            Ok((counted, next))
+            let with_rooms = true;
+            let page = self.count_within(query, with_rooms).await?;
+            Ok((page.count, page.next))
         })
     }
 
@@ -403,7 +343,6 @@ impl EventStore for SqliteStore {
         self.database.readers()
     }
 
-    /// Returns the time and id of up to `max + 1` matching events, newest first.
     fn snapshot(&self, filters: Filters, max: usize) -> BoxFuture<'_, Result<Vec<Position>, Error>> {
         Box::pin(async move {
             let sink = OutlineSink {
@@ -411,12 +350,13 @@ impl EventStore for SqliteStore {
                 // One more than `max` lets the caller see that there are too many.
                 most: max.saturating_add(1),
             };
-            let (sink, ..) = self.run(Query::new(filters), Scope::Visible, None, sink).await?;
-            Ok(sink.outline.positions.unwrap_or_default())
+            let page = self
+                .read_page(Query::new(filters), Scope::Visible, None, sink)
+                .await?;
+            Ok(page.sink.outline.positions.unwrap_or_default())
         })
     }
 
-    /// Answers one message of a reconciliation (NIP-77).
     fn reconcile(&self, step: Reconcile) -> BoxFuture<'_, Result<Answer, Error>> {
         Box::pin(audience::reconcile(self, step))
     }
@@ -442,7 +382,7 @@ impl EventStore for SqliteStore {
             self.trim_log().await?;
             // The tag index keeps the rows of removed events until it rewrites them. A sweep rewrites a bounded
             // number of rows, among those that are at least `PURGE_AFTER` old.
-            let began = self.writer.options.clock.now().saturating_sub(PURGE_AFTER);
+            let began = self.shared.options.clock.now().saturating_sub(PURGE_AFTER);
             self.purge_tag_rows(began, SWEEP_ROWS).await.map_err(error)?;
             Ok(removed)
         })
@@ -452,7 +392,6 @@ impl EventStore for SqliteStore {
         Box::pin(self.remove_vanished())
     }
 
-    /// Returns the authors who have no relay list (kind 10002).
     fn authors_missing_outbox(&self) -> BoxFuture<'_, Result<Vec<PublicKey>, Error>> {
         Box::pin(async move {
             self.database
@@ -489,7 +428,6 @@ impl EventStore for SqliteStore {
         Box::pin(self.check_all(check, report))
     }
 
-    /// Shrinks the file, and returns its size in bytes before and after.
     fn compact<'c>(
         &'c self,
         report: &'c mut (dyn FnMut(u64, u64) + Send),
@@ -526,7 +464,6 @@ impl EventStore for SqliteStore {
         Box::pin(async move { self.complete_indexes().await.map_err(error) })
     }
 
-    /// Returns the quarantine, which holds events that were taken out of the store and can be put back.
     fn quarantine(&self) -> Option<&dyn Quarantine> {
         Some(self)
     }

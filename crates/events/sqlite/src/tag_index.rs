@@ -1,26 +1,24 @@
 //! The tag index: a log-structured merge tree (LSM tree) inside the SQLite file.
 //!
-//! An event has a row for each indexed tag, for its author, its id and its room (NIP-29 group). Optionally, it has one
-//! for each *pair* of a tag and the author. The code calls all these 64-bit values "tags", and a row's place
-//! in the order of results its `Key`. An event's `seq` is its offset, assigned in commit order. Removals use up
-//! offsets too.
+//! An event has a [`Row`] for each indexed tag, for its author, its id and its room. Optionally, it has one for each
+//! *pair* of a tag and the author.
 //!
 //! Tags are random, so in a B-tree each row would dirty a page of its own. Instead, new rows collect
 //! in the [`Memtable`]. The range of tags is split into *shards*, and a flush writes one shard's rows together, as
-//! a sorted *run* (`flush.rs`, `part.rs`). Compaction merges a shard's runs as they add up (`compaction.rs`). A
-//! query reads both the memtable and the runs.
+//! a sorted *segment* (`flush.rs`, `part.rs`). Compaction merges a shard's segments as they add up (`compaction.rs`). A
+//! query reads both the memtable and the segments.
 //!
 //! Several processes can share the file, each with its own memtable. To *derive* rows is to compute them from the
-//! stored events. A *snapshot* is the state of the file that one read transaction sees.
+//! stored events.
 //!
 //! # Invariants
 //!
-//! - A shard's runs have the rows of all stored events up to the `seq` in [`Shards::complete_to`]. A flush
-//!   writes the run and that number in one transaction.
+//! - A shard's segments have the rows of all stored events up to the `seq` in [`Shards::complete_to`]. A flush
+//!   writes the segment and that number in one transaction.
 //! - Any process can derive the later rows from the events. So the memtable needs no log of its own, and a
 //!   crash loses nothing.
 //! - The memtable has only committed rows, and drops them only after their flush has committed.
-//! - A live run never changes, and no run overrides another. Removing an event only sets a bit
+//! - A live segment never changes, and no segment overrides another. Removing an event only sets a bit
 //!   (`removed.rs`), and compaction drops its rows later.
 //! - A reader finds every event of its snapshot. If the memtable is behind, the reader derives the missing
 //!   rows. If the memtable is ahead and lacks rows that the snapshot needs, the reader takes a newer
@@ -38,7 +36,7 @@ pub(crate) mod part;
 mod policy;
 pub(crate) mod removed;
 pub(crate) mod rows;
-pub(crate) mod runs;
+pub(crate) mod segments;
 pub(crate) mod shards;
 mod step;
 #[cfg(test)]
@@ -69,32 +67,31 @@ use crate::{
         memtable::{DIRECTORY_BYTES, Events, Kinds, ShardMemtable},
         policy::BulkLoad,
         rows::TagRows,
-        runs::RunCache,
+        segments::SegmentCache,
         shards::{SHARDS, Shards, shard_of},
     },
 };
 
-/// The least memory for the directories of runs, in bytes.
+/// The least memory for the directories of segments, in bytes.
 const LEAST_DIRECTORY_BYTES: u64 = 1 << 20;
 
-/// The error of a run that cannot be read.
+/// The error of a segment that cannot be read.
 fn damaged() -> Error {
     let text = "the tag index is damaged; run `esker check --repair`";
     rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_ERROR), Some(text.into())).into()
 }
 
 /// The unflushed rows of the tag index, as far as this process knows them. It also owns the caches of the
-/// flushed rows, `heads` and `runs`.
+/// flushed rows, `heads` and `segments`.
 #[derive(Debug)]
 pub(crate) struct Memtable {
-    /// The secret with which tags are hashed, so that nobody can construct collisions.
     secret: Secret,
     /// The record of stored events that are corrupt. Deriving skips such events, and notes them in this record.
     damage: Arc<Damage>,
     /// Caches the newest flushed rows of each tag and kind that queries have read.
     pub(crate) heads: Heads,
-    /// Caches the list of each shard's runs, and their *directories*, which tell which block of a run has a row.
-    pub(crate) runs: RunCache,
+    /// Caches the list of each shard's segments, and their directories.
+    pub(crate) segments: SegmentCache,
     /// Tells flushes to defer small merges during an import.
     bulk_load: BulkLoad,
     rows: RwLock<Rows>,
@@ -117,7 +114,7 @@ struct Rows {
 }
 
 impl Memtable {
-    /// `cached_bytes` is the size of `cache`, which lends up to half of it to the directories of runs.
+    /// `cached_bytes` is the size of `cache`, which lends up to half of it to the directories of segments.
     /// `waiting_rows` is the memtable's capacity in rows, with which the memory for directories also grows.
     pub(crate) fn new(
         secret: Secret,
@@ -133,7 +130,8 @@ impl Memtable {
             secret,
             damage,
             heads: Heads::new(cache.clone()),
-            runs: RunCache::new(directory_bytes.clamp(LEAST_DIRECTORY_BYTES, 1 << 32)).borrowing_from(cache),
+            segments: SegmentCache::new(directory_bytes.clamp(LEAST_DIRECTORY_BYTES, 1 << 32))
+                .borrowing_from(cache),
             bulk_load: BulkLoad::default(),
             rows: RwLock::default(),
             deriving: Mutex::default(),
@@ -168,7 +166,7 @@ impl Memtable {
             newest.gather(of_tag, &kinds, last, &rows.events);
         }
 
-        // The snapshot's runs must have every row that the memtable has dropped.
+        // The snapshot's segments must have every row that the memtable has dropped.
         tags.iter().map(|tag| shard_of(*tag)).all(|shard| {
             last >= rows.oldest_snapshot && shards.complete_to[shard] >= rows.shards[shard].dropped_up_to
         })
@@ -183,7 +181,7 @@ impl Memtable {
 
         let _deriving = self.deriving.lock().unwrap_or_else(PoisonError::into_inner);
         let shards = Shards::read(sql)?;
-        // Start after the events whose rows are in the memtable already, or in the runs of all shards.
+        // Start after the events whose rows are in the memtable already, or in the segments of all shards.
         let from = self.read().derived_to.unwrap_or(0).max(shards.least());
         let derived = self.derive_rows(sql, from, last)?;
         // Fewer events than `seq`s means a gap. That may be a removed event, which gets no rows here although an older

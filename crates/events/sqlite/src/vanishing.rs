@@ -1,12 +1,9 @@
 //! Vanish requests whose events still have rows (STORE-D07).
 //!
 //! A request removes its author's older events at once, however many they are: it commits with one row of
-//! `esker_vanishing`, and from then on every answer leaves out the events that this row covers. Their own
+//! `esker_vanishing`, and from then on every result leaves out the events that this row covers. Their own
 //! rows are removed afterwards, slice by slice (`removal.rs`). A process that is killed meanwhile leaves the
 //! row, and the next one goes on.
-//!
-//! A request to vanish (NIP-62) is *unfinished* while that row exists. An event's *owner* is its author, or the
-//! recipient of a gift wrap. `seq` is an event's offset, assigned in commit order.
 
 use bytes::Bytes;
 use esker_db_sqlite::{
@@ -63,7 +60,7 @@ impl Vanishing {
     }
 }
 
-/// An unfinished request to vanish.
+/// A request to vanish whose row in `esker_vanishing` still exists.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct UnfinishedVanish {
     pub(crate) owner: PublicKey,

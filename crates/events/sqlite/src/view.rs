@@ -1,17 +1,11 @@
 //! A reader's snapshot of the store, and the events in it that an operation, such as a query, sees.
 //!
-//! An event's `seq` is its offset, assigned in commit order. Its `Key` is its sort key in the indexes, which consists
-//! of its time, the start of its id, and its `seq`. An operation finds keys in an index, and `View::event` turns each
-//! into the event's JSON.
-//!
-//! The *tag index* finds events by tag, author or id. It is an LSM tree: its newest rows are in the in-memory
-//! *memtable*, and the others are in sorted *runs* in the file. Each index has two *halves*: one for public events, and
-//! one for those with an *audience*, that is, a room (NIP-29).
+//! An operation finds [`Key`]s in an index, and [`View::event`] turns each into the event's JSON.
 //!
 //! An index row may lead to an event that the operation must skip:
 //!
 //! - A *removed* event keeps its rows in the tag index for a while, and a bitmap marks its `seq`.
-//! - A *vanished* event is hidden by its author's request to vanish (NIP-62), but is not deleted yet.
+//! - A [vanished](Vanishing) event is hidden by its author's request, but is not deleted yet.
 //! - An *expired* event has passed its expiration time.
 //! - A *damaged* event fails its checksum or cannot be read. It is noted in `Damage`.
 
@@ -40,7 +34,7 @@ use crate::{
     keys::{Key, Secret},
     maintenance,
     read_ahead::ReadAhead,
-    tag_index::{Memtable, NewestRows, heads::Heads, removed::Removed, runs::Runs, shards::Shards},
+    tag_index::{Memtable, NewestRows, heads::Heads, removed::Removed, segments::Segments, shards::Shards},
     vanishing::Vanishing,
 };
 
@@ -71,7 +65,6 @@ pub(crate) enum Scope {
 /// One operation's access to a snapshot, the memtable and the caches.
 pub(crate) struct View<'c> {
     pub(crate) sql: &'c Connection,
-    /// The store's secret, which seeds the hashes in its indexes so that nobody can construct collisions.
     pub(crate) secret: Secret,
     memtable: &'c Memtable,
     /// The event cache as of this snapshot. `None` unless the scope is `Visible`.
@@ -83,14 +76,14 @@ pub(crate) struct View<'c> {
     pub(crate) reach: &'c [Reach],
     /// Whether the store assigns audiences. `None` until that was read.
     has_audiences: Cell<Option<bool>>,
-    /// The newest committed `seq`.
+    /// The newest committed offset.
     pub(crate) last: i64,
     /// Events that expire at this time or before are hidden.
     expired_by: Option<i64>,
     /// Hides the vanished events, unless the scope includes them.
     vanishing: Vanishing,
     /// The tag index in the file, whose state is read on first use.
-    runs: OnceCell<Runs<'c>>,
+    segments: OnceCell<Segments<'c>>,
     /// The number of reads so far that have found no event.
     misses: Cell<u32>,
     /// The bitmap of removed events.
@@ -128,7 +121,7 @@ impl<'c> View<'c> {
                 Scope::Visible | Scope::Stored => Vanishing::read(sql)?,
                 Scope::Present => Vanishing { any: false },
             },
-            runs: OnceCell::new(),
+            segments: OnceCell::new(),
             misses: Cell::new(0),
             removed: RefCell::new(Removed::new(sql, last)),
             read_ahead: RefCell::default(),
@@ -287,25 +280,24 @@ impl<'c> View<'c> {
     }
 
     /// The tag index in the file. Its state is read once.
-    pub(crate) fn runs(&self) -> Result<&Runs<'c>, Error> {
-        if self.runs.get().is_none() {
+    pub(crate) fn segments(&self) -> Result<&Segments<'c>, Error> {
+        if self.segments.get().is_none() {
             // This cannot fail: the cell is empty, and only one thread uses it.
-            let _ = self.runs.set(Runs::read(self.sql, &self.memtable.runs)?);
+            let _ = self
+                .segments
+                .set(Segments::read(self.sql, &self.memtable.segments)?);
         }
-        Ok(self.runs.get().expect("it was just set"))
+        Ok(self.segments.get().expect("it was just set"))
     }
 
-    /// The state of the tag index's shards, which are ranges of its rows that are flushed separately.
     pub(crate) fn shards(&self) -> Result<&Shards, Error> {
-        Ok(&self.runs()?.shards)
+        Ok(&self.segments()?.shards)
     }
 
-    /// The record of the damaged events that this store's readers have met.
     pub(crate) fn damage(&self) -> &Damage {
         self.memtable.damage()
     }
 
-    /// The cache of the newest flushed index rows of each tag and author.
     pub(crate) fn heads(&self) -> &Heads {
         &self.memtable.heads
     }

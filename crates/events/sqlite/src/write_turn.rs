@@ -1,11 +1,7 @@
 //! Write turns on SQLite (STORE-T01).
 //!
-//! In a *turn*, a caller reads, decides and writes while other writers wait. The turn is a `HeldTransaction`: it stays
-//! open across several calls, and occupies the file's only writer thread.
-//!
-//! The caller of `begin` owns the transaction and commits it. It lends the transaction to each call as `Lent`, whose
-//! type is erased so that all storage engines share one trait. A *state* is a named value that commits with the turn's
-//! events. *Observers* are the listeners that are told of each committed change.
+//! The turn is a [`HeldTransaction`]: it stays open across several calls, and occupies the file's only writer thread. The
+//! caller of [`begin`] owns the transaction, [lends](Lent) it to each call, and commits it.
 
 use std::sync::Arc;
 
@@ -20,7 +16,7 @@ use esker_nostr::{Event, EventId};
 use crate::{
     SqliteStore, log,
     store::error,
-    tag_index::runs::Runs,
+    tag_index::segments::Segments,
     vanishing::Vanishing,
     writing::{added::Added, facts::FileFacts},
 };
@@ -36,7 +32,7 @@ pub(crate) async fn begin(store: &SqliteStore) -> Result<Begun<'_>, Error> {
 
 impl WriteTurn<'_> {
     /// Runs `work` in a savepoint of the lent transaction.
-    fn run<'t, T: Send + 'static>(
+    fn in_savepoint<'t, T: Send + 'static>(
         &self,
         held: Lent<'t>,
         work: impl FnOnce(&SqliteStore, &mut Savepoint<'_>) -> Result<T, DatabaseError> + Send + 'static,
@@ -55,16 +51,16 @@ impl EngineTurn for WriteTurn<'_> {
         held: Lent<'t>,
         events: Vec<Arc<Event>>,
     ) -> BoxFuture<'t, Result<Vec<Outcome>, Error>> {
-        self.run(held, move |store, savepoint| {
+        self.in_savepoint(held, move |store, savepoint| {
             // `Urgent` lets the write use the reserve of a nearly full disk.
             store.insert_with(savepoint, &events, Priority::Urgent)
         })
     }
 
     fn delete<'t>(&'t mut self, held: Lent<'t>, ids: Vec<EventId>) -> BoxFuture<'t, Result<u64, Error>> {
-        self.run(held, move |store, savepoint| {
+        self.in_savepoint(held, move |store, savepoint| {
             let seqs = find(store, savepoint, &ids)?;
-            let (removed, changes) = store.writer.remove_slice(savepoint, &seqs, Reason::Erased)?;
+            let (removed, changes) = store.shared.remove_slice(savepoint, &seqs, Reason::Erased)?;
             store.observers.tell_after_commit(savepoint, changes)?;
             Ok(removed)
         })
@@ -76,7 +72,7 @@ impl EngineTurn for WriteTurn<'_> {
         name: String,
         state: Option<Vec<u8>>,
     ) -> BoxFuture<'t, Result<(), Error>> {
-        self.run(held, move |_, savepoint| {
+        self.in_savepoint(held, move |_, savepoint| {
             log::save_state(savepoint.connection(), &name, state.as_deref())
         })
     }
@@ -87,27 +83,23 @@ impl EngineTurn for WriteTurn<'_> {
     }
 }
 
-/// Returns the `seq` (the offset in the change log) of each stored event with one of these ids, including the events
-/// that this transaction has added.
+/// Returns the `seq` of each stored event with one of these ids, including the events that this transaction has added.
 fn find(
     store: &SqliteStore,
     savepoint: &mut Savepoint<'_>,
     ids: &[EventId],
 ) -> Result<Vec<i64>, DatabaseError> {
-    // `FileFacts` looks events up for the writer. An id's index row is in one of three places: the sorted `runs` in the
-    // file, the `memtable` of committed rows that are not in a run yet, or the rows that this transaction has `added`.
-    let memtable = &*store.writer.memtable;
+    let memtable = &*store.shared.memtable;
     let added = Added::of(savepoint, memtable)?;
     let sql = savepoint.connection();
     let facts = FileFacts {
         sql,
-        runs: &Runs::read(sql, &memtable.runs)?,
-        secret: store.writer.secret,
-        // Tells which events a request to vanish (NIP-62) has removed although their rows are not deleted yet.
+        segments: &Segments::read(sql, &memtable.segments)?,
+        secret: store.shared.secret,
         vanishing: Vanishing::read(sql)?,
-        unflushed: (memtable, &added),
-        // A cache for look-ups of replaceable events, which starts empty.
-        version: None,
+        memtable,
+        added: &added,
+        cached_version: None,
     };
     ids.iter().filter_map(|id| facts.find(*id).transpose()).collect()
 }

@@ -1,19 +1,11 @@
 //! Inserts and removes events in the writer's transaction.
 //!
-//! For each event, `admission::decide` consults the stored events through `FileFacts`. If it keeps the event, the
-//! events that it replaces or deletes are removed, and its own rows are written. An event's `seq` is its offset in the
-//! change log, and the primary key of its row. Each event of a batch gets an `Outcome` for its sender, and causes
-//! `Change`s for the store's observers.
+//! For each event, [`admission::decide`] consults the stored events through [`FileFacts`]. If it keeps the event, the
+//! events that it replaces or deletes are removed, and its own rows are written. Each event of a batch gets an
+//! [`Outcome`] for its sender, and causes [`Change`]s for the store's observers.
 //!
-//! - The *tag index* finds events by 64-bit keys of their ids, authors and tags. It is an LSM tree, split into
-//!   *shards*. New rows enter the *memtable* after the commit, and a *flush* later writes them to the file as sorted
-//!   *runs*. Until the commit, `Added` lets a transaction find its own events.
-//! - An event's *audience* is its room (NIP-29 group). A reply gets the room of its parent. If the parent is missing
-//!   and may belong to a private room, the reply is *held*: only its author can read it.
-//! - A request to *vanish* (NIP-62) at first only hides its owner's events, and their rows are removed later.
-//!   `Vanishing` tells which rows are hidden.
-//! - A `Tally` collects a write's changes to the store's statistics, and to the sums of ids that reconciliations
-//!   (NIP-77) use.
+//! The rows of the tag index enter the memtable only after the commit. Until then, [`Added`] lets a transaction find its
+//! own events. A [`Tally`] collects the write's changes to the statistics and to the sums of ids.
 
 pub(crate) mod added;
 mod audience_assignment;
@@ -42,7 +34,7 @@ use crate::{
     event_cache::EventCache,
     keys::{self, Secret},
     rows,
-    tag_index::{Memtable, rows::TagRows, runs::Runs, shards::SHARDS},
+    tag_index::{Memtable, rows::TagRows, segments::Segments, shards::SHARDS},
     vanishing::{UnfinishedVanish, Vanishing},
     view::newest_offset,
     writing::{
@@ -58,10 +50,9 @@ pub(crate) const SLICE: usize = 250;
 
 /// The parts of the store that every write and every query uses.
 #[derive(Clone)]
-pub(crate) struct EventWriter {
+pub(crate) struct SharedState {
     pub(crate) options: Arc<Options>,
     pub(crate) version_rules: Arc<VersionRules>,
-    /// The secret that the indexes hash tags with, so that nobody can construct collisions.
     pub(crate) secret: Secret,
     pub(crate) memtable: Arc<Memtable>,
     pub(crate) event_cache: Arc<EventCache>,
@@ -94,11 +85,11 @@ impl Batch {
     /// Adds the outcome and the effects of an event of the input.
     fn absorb(&mut self, outcome: Outcome, done: EventResult) {
         self.outcomes.push(outcome);
-        self.take(done);
+        self.absorb_effects(done);
     }
 
     /// Adds effects that have no outcome, such as those of moving a stored event into a room.
-    fn take(&mut self, done: EventResult) {
+    fn absorb_effects(&mut self, done: EventResult) {
         self.changes.extend(done.changes);
         self.tally.absorb(done.tally);
         self.rows.extend(done.rows);
@@ -126,7 +117,7 @@ struct EventResult {
     rows: Option<TagRows>,
 }
 
-impl EventWriter {
+impl SharedState {
     /// Inserts a batch in the writer's transaction (STORE-W08).
     ///
     /// The events share one savepoint, because each savepoint copies every page that changes in it. If an
@@ -136,7 +127,8 @@ impl EventWriter {
     pub(crate) fn insert_batch(
         &self,
         savepoint: &mut Savepoint<'_>,
-        (events, lacking): (&[Arc<Event>], &PendingMoves),
+        events: &[Arc<Event>],
+        lacking: &PendingMoves,
         priority: Priority,
     ) -> Result<BatchResult, Error> {
         let now = self.options.clock.now();
@@ -150,19 +142,19 @@ impl EventWriter {
         let mut vanishing = Vanishing::read(savepoint.connection())?;
 
         // Give the new events their audiences. A stored event that gets one, such as a reply whose parent is in this
-        // batch, is *moved*: it is removed and stored again.
+        // batch, is removed and stored again.
         let mut moves = Batch::default();
         let mut events = Cow::Borrowed(events);
         if added.has_audiences.get() {
             let sql = savepoint.connection();
             let facts = FileFacts {
                 sql,
-                runs: &Runs::read(sql, &self.memtable.runs)?,
+                segments: &Segments::read(sql, &self.memtable.segments)?,
                 secret: self.secret,
                 vanishing,
-                unflushed: (&self.memtable, &added),
-                // This field is a cache, which begins empty.
-                version: None,
+                memtable: &self.memtable,
+                added: &added,
+                cached_version: None,
             };
             events = Cow::Owned(self.assign(&facts, (&events, lacking), now, &mut moves)?);
         }
@@ -172,10 +164,10 @@ impl EventWriter {
         let together = savepoint.savepoint(|savepoint| {
             let headroom = Headroom::measure(savepoint)?;
             let mut batch = Batch::default();
-            let runs = Runs::read(savepoint.connection(), &self.memtable.runs)?;
+            let segments = Segments::read(savepoint.connection(), &self.memtable.segments)?;
             for event in events {
                 let mut done = EventResult::default();
-                let outcome = self.insert(&runs, &added, event, now, &mut vanishing, &mut done)?;
+                let outcome = self.insert(&segments, &added, event, now, &mut vanishing, &mut done)?;
                 batch.absorb(outcome, done);
             }
             // This fails if the batch has taken space that is reserved for more urgent writes.
@@ -230,8 +222,8 @@ impl EventWriter {
             let inserted = savepoint.savepoint(|savepoint| {
                 let headroom = Headroom::measure(savepoint)?;
                 let mut done = EventResult::default();
-                let runs = Runs::read(savepoint.connection(), &self.memtable.runs)?;
-                let outcome = self.insert(&runs, added, event, now, vanishing, &mut done)?;
+                let segments = Segments::read(savepoint.connection(), &self.memtable.segments)?;
+                let outcome = self.insert(&segments, added, event, now, vanishing, &mut done)?;
 
                 // Deletions may use the reserve of a nearly full disk, because they free space.
                 let withdraws = matches!(event.kind(), kind::DELETION | kind::VANISH);
@@ -299,29 +291,30 @@ impl EventWriter {
         if excess == 0 {
             return Ok(());
         }
-        // Flush as many rows as the write adds, or one shard's share of the excess if that is more. The argument
-        // `SHARDS` lets the flush visit all shards to reach that number.
+        // Flush as many rows as the write adds, or one shard's share of the excess if that is more. The flush may visit
+        // all shards to reach that number.
         self.flush(savepoint, SHARDS, new_rows.max(excess / SHARDS).max(1))
     }
 
     /// Decides on one event, applies the decision, and adds its effects to `done`.
     fn insert(
         &self,
-        runs: &Runs<'_>,
+        segments: &Segments<'_>,
         added: &Added,
         event: &Arc<Event>,
         now: i64,
         vanishing: &mut Vanishing,
         done: &mut EventResult,
     ) -> Result<Outcome, Error> {
-        let sql = runs.sql;
+        let sql = segments.sql;
         let mut facts = FileFacts {
             sql,
-            runs,
+            segments,
             secret: self.secret,
             vanishing: *vanishing,
-            unflushed: (&self.memtable, added),
-            version: None,
+            memtable: &self.memtable,
+            added,
+            cached_version: None,
         };
 
         match admission::decide(event, now, &self.options, &mut facts)? {
@@ -338,14 +331,13 @@ impl EventWriter {
                 Ok(Outcome::Ephemeral)
             }
             Decision::Keep(effects) => {
-                // These are only candidates. `effects.remove` returns the reason if the new event does replace or
-                // delete one. A candidate that has vanished loses its rows in any case.
+                // These are only candidates. One that has vanished loses its rows in any case.
                 for seq in facts.removable(event, &effects)? {
                     let Some(stored) = facts.event(seq)? else { continue };
                     let reason = if vanishing.hides(sql, seq, Canonical::new(stored.json()))? {
                         Some(Reason::Vanished)
                     } else {
-                        effects.remove(event, &stored, &self.options)
+                        effects.removal_reason(event, &stored, &self.options)
                     };
                     if reason == Some(Reason::Replaced) && self.version_rules.keep(&stored) {
                         quarantine_rows::put_version(sql, &stored)?;
@@ -363,10 +355,9 @@ impl EventWriter {
                     }
                 }
 
-                // The *quarantine* keeps removed events, such as banned ones, so that they can be restored. A deletion
-                // request deletes the events that it names there too.
+                // A deletion request deletes the events that it names in the quarantine too.
                 quarantine_rows::delete_named(sql, event, &effects)?;
-                self.keep(sql, added, event, effects.vanished, done)?;
+                self.store_admitted(sql, added, event, effects.vanished, done)?;
                 vanishing.any |= effects.vanished.is_some();
                 Ok(Outcome::Stored)
             }
@@ -375,7 +366,7 @@ impl EventWriter {
 
     /// Stores an admitted event, and lets the later events of this transaction find it.
     /// For an honoured request to vanish, `vanished` has the owner and the request's time.
-    fn keep(
+    fn store_admitted(
         &self,
         sql: &Connection,
         added: &Added,
@@ -383,7 +374,7 @@ impl EventWriter {
         vanished: Option<(PublicKey, i64)>,
         done: &mut EventResult,
     ) -> Result<(), Error> {
-        let seq = self.add(sql, event, vanished)?;
+        let seq = self.write_rows(sql, event, vanished)?;
 
         added.insert(keys::id(event.id()), seq);
         // A parent that arrives later in this transaction must find this reply, to pass on its room.
@@ -407,7 +398,12 @@ impl EventWriter {
     }
 
     /// Writes the event's rows, except those of the tag index. Returns its `seq`.
-    fn add(&self, sql: &Connection, event: &Event, vanished: Option<(PublicKey, i64)>) -> Result<i64, Error> {
+    fn write_rows(
+        &self,
+        sql: &Connection,
+        event: &Event,
+        vanished: Option<(PublicKey, i64)>,
+    ) -> Result<i64, Error> {
         sql.prepare_cached(
             "INSERT INTO esker_events (kind, expires, json, checksum) VALUES (?1, ?2, ?3, ?4)",
         )?

@@ -1,21 +1,13 @@
-//! Looks up the stored events that an event answers, or that were deleted in a room (STORE-A01, A03).
+//! Looks up the stored parents of an event, and those that were deleted in a room (STORE-A01, A03).
 //!
-//! A *room* is a NIP-29 group, and an event's *audience* is the room that the store has assigned to it. An *answer* is
-//! a reply, a reaction, a zap or a report, and the events that it names are its *parents*. An answer inherits the room
-//! of a parent, even of a removed one, so that the answers to a private event stay private. A reply is *held* (hidden)
-//! while a parent is missing and may be private.
+//! A child inherits the room of a parent, even of a removed one, so that the replies to a private event stay private.
 //!
-//! - `Answered` describes the parents of an incoming event, so that the relay can decide whether to accept it.
-//! - `PendingMoves` lists stored events that still need their audience. To *move* an event is to store it again with
-//!   another audience.
-//!
-//! An answer names a parent by id in an `e` tag, or by *address* (kind, author and `d` value) in an `a` tag. `E` and
-//! `A` do the same for the root of a thread. `Targets` is a set of such ids and addresses. An *offset* is a position in
-//! the store's change log.
+//! - [`Answered`] describes the parents of an incoming event, so that the relay can decide whether to accept it.
+//! - [`PendingMoves`] lists stored events that still need their audience.
 
 use esker_nostr::{Event, EventFields, EventId, Filter, kind};
 
-use super::{Among, Audiences, Reach, Reaches, own, references, targets};
+use super::{Audiences, Reach, Reaches, assignment::Reference, own, references, targets};
 use crate::{Address, Error, Pager, Query, Targets};
 
 /// The kind with which a moderator deletes events of a room.
@@ -40,14 +32,13 @@ pub struct Answered {
 }
 
 impl Answered {
-    /// Looks up the events that `event` answers.
+    /// Looks up the parents of `event`.
     pub async fn by(store: &dyn Audiences, event: &Event) -> Result<Self, Error> {
         // `missing` begins with all parents, and `take_stored` removes those that the store has.
         let mut missing = targets([event]);
         let (stored, as_of) = take_stored(store, &mut missing).await?;
 
-        // `remembered` is the room that a stored parent passes on to its answers. A removed parent still passes on its
-        // room, as long as the change log has the removal.
+        // A removed parent still passes on its room, as long as the change log has the removal.
         let mut rooms: Vec<_> = stored
             .iter()
             .filter_map(super::remembered)
@@ -84,23 +75,22 @@ impl Answered {
 pub struct PendingMoves {
     /// The events that name a room themselves, or the held replies whose parents have arrived.
     pub(super) ids: Vec<EventId>,
-    /// Pairs of a tag (name and value) and a room: the answers that have the tag get the room. The tag names their
+    /// Pairs of a tag and a room: the children that have the tag get the room. The tag names their
     /// parent, such as a deleted one.
-    pub(super) parents: Vec<((char, String), String)>,
+    pub(super) parents: Vec<(Reference, String)>,
     /// The held replies among `ids` that become public.
     pub(super) released: Vec<EventId>,
 }
 
 impl PendingMoves {
-    /// Selects the events that name a room but have no audience yet, and the answers to the events that were
+    /// Selects the events that name a room but have no audience yet, and the children of the events that were
     /// deleted in a room.
     pub async fn among(store: &dyn Audiences, events: &[&Event]) -> Result<Self, Error> {
         let mut lacking = Self::default();
-        // `own` is the room that an event's tags name, and `Event::room` is the audience that it already has.
         for (event, room) in events.iter().filter_map(|event| Some((event, own(event)?))) {
             lacking.ids.extend(event.room().is_none().then(|| event.id()));
 
-            // If the event is a deletion, its targets that are no longer stored pass its room on to their answers.
+            // If the event is a deletion, its targets that are no longer stored pass its room on to their children.
             let mut gone = deleted_by(event);
             take_stored(store, &mut gone).await?;
             let tags = tags_of(&gone).into_iter();
@@ -109,7 +99,7 @@ impl PendingMoves {
         Ok(lacking)
     }
 
-    /// Returns the ids of the events to move. Their answers are moved with them.
+    /// Returns the ids of the events to move. Their children are moved with them.
     pub fn ids(&self) -> &[EventId] {
         &self.ids
     }
@@ -120,12 +110,12 @@ impl PendingMoves {
     }
 }
 
-/// Returns the tags with which an answer may name this event, or an event that this one deletes.
+/// Returns the tags with which a child may name this event, or an event that this one deletes.
 pub fn mentions(event: &Event) -> Vec<(char, String)> {
     [references(event), tags_of(&deleted_by(event))].concat()
 }
 
-/// Returns the tags with which an answer may name these ids and addresses.
+/// Returns the tags with which a child may name these ids and addresses.
 fn tags_of(Targets { ids, addresses }: &Targets) -> Vec<(char, String)> {
     let by_id = ids
         .iter()
@@ -154,12 +144,12 @@ fn deleted_by(event: &Event) -> Targets {
     targets
 }
 
-/// Returns `true` if an event of a room deletes one of an answer's `missing` parents.
+/// Returns `true` if an event of a room deletes one of a child's `missing` parents.
 ///
 /// Anybody can ask to delete any id, and the author of a missing parent is unknown. A deletion request therefore counts
-/// only if its author may be the parent's: the author has written the answer, or is named in the answer's tags. A
+/// only if its author may be the parent's: the author has written the child, or is named in the child's tags. A
 /// moderator's deletion always counts.
-async fn is_deleted(store: &dyn Audiences, answer: &Event, missing: &Targets) -> Result<bool, Error> {
+async fn is_deleted(store: &dyn Audiences, child: &Event, missing: &Targets) -> Result<bool, Error> {
     // One filter for the missing ids and one for the missing addresses, each only if it has values. The limit bounds
     // the work, because anybody can send such requests.
     let tags = tags_of(missing);
@@ -173,13 +163,12 @@ async fn is_deleted(store: &dyn Audiences, answer: &Event, missing: &Targets) ->
         Some(Filter::default().kinds(DELETIONS).tag(name, values).limit(20))
     });
 
-    // Look among the events of all rooms. `false` leaves out the public events.
-    let (deletions, _) = read(store, filters.collect(), &Reach::new(false, Among::Everything)).await?;
+    let (deletions, _) = read(store, filters.collect(), &Reach::ROOMS).await?;
 
     Ok(deletions.iter().any(|deletion| {
         let author = deletion.pubkey().to_string();
-        let is_named = answer.pubkey() == deletion.pubkey()
-            || answer
+        let is_named = child.pubkey() == deletion.pubkey()
+            || child
                 .tags()
                 .any(|tag| tag.elements().any(|element| element.contains(&author)));
         // The filters also match a deletion that names somebody else's address, which `deleted_by` leaves out.

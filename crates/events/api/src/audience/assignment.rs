@@ -1,29 +1,19 @@
 //! Decides to which room each event of an inserted batch belongs (STORE-A01 to A03, A06).
 //!
-//! A *room* is a NIP-29 group, which may be private. A store records an event's room as its *audience*, and an event
-//! without one is *public*. `Event::room` returns that audience, while `own` returns the room that the tags name.
+//! A child can arrive before its parent, which is called its *target* here. Such a child is *early*, and the room's
+//! rules have not checked it. So a new event can also [move](Moved) stored children, and their children, into its room.
 //!
-//! An event either names its room, or inherits it from a *target* (or parent): an event that it *answers* with a reply,
-//! reaction, zap or report. An answer can arrive before its target. Such an answer is *early*, and the room's rules
-//! have not checked it. So a new event can also *move* stored answers, and their answers, into its room.
+//! A caller can [mark](super::held::mark) a reply, which asks the store to hold it if a target is missing. The mark is
+//! the audience [`HELD`] itself, so [`is_held`] means "marked" for an event of the batch, and "held" for a stored one.
 //!
-//! A reply whose target is missing may belong to a private room. A caller can *mark* a reply, which asks the store to
-//! [hold](super::held) it in that case: to hide it under the reserved audience `HELD`. The mark is that same audience,
-//! so `is_held` means "marked" for an event of the batch, and "held" for a stored one. A held reply that becomes public
-//! is *released*. An event is *unassigned* if it is public or held, so that it can still get a room.
-//!
-//! A *reference* is a tag by which an answer names a target, as a name and a value: `('e', id)` or `('a', address)`, or
-//! the same in upper case. `references(event)` returns those that can name the event, and `parent_references(event)`
-//! those with which it names its own targets. An *offset* is a position in the store's change log.
-//!
-//! [`Assignment`] does no I/O. An engine (a database backend) drives it in the transaction of the insert:
+//! [`Assignment`] does no I/O. An engine drives it in the transaction of the insert:
 //!
 //! 1. [`Assignment::new`] assigns the rooms that the batch's events name themselves.
 //! 2. The engine looks up the [`targets`](Assignment::targets), and passes them to
 //!    [`add_targets`](Assignment::add_targets).
 //! 3. It passes the stored events that are known to lack their audience ([`PendingMoves`]) to
 //!    [`plan_moves`](Assignment::plan_moves).
-//! 4. It looks up the stored events with the [`next_answer_tags`](Assignment::next_answer_tags), and passes
+//! 4. It looks up the stored events with the [`next_child_tags`](Assignment::next_child_tags), and passes
 //!    them to `plan_moves` too. This repeats, one level of replies at a time, until no tag is left.
 //! 5. [`finish`](Assignment::finish) returns the stored events to move, and the batch with its audiences.
 //!
@@ -46,12 +36,17 @@ use super::{
     held::{HELD, Parents, is_held, is_unassigned},
     own, parent_references, references, targets, withdrawn,
 };
-use crate::{Change, Error, EventStore, LogPosition, LogTail, PageLimits, Tailed, Targets};
+use crate::Targets;
 
-/// The name under which a store keeps the offset that [`assign_stored`] has reached.
-const PROGRESS_KEY: &str = "audiences";
-/// The offset that stands for a finished [`assign_stored`].
-const DONE: i64 = i64::MAX;
+/// A tag by which a child names a target, such as `('e', id)` or `('A', address)`.
+pub(super) type Reference = (char, String);
+
+/// Whether an event is known to have arrived before the target from which it inherits its room.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Arrival {
+    InOrder,
+    Early,
+}
 
 /// The audiences of one batch, and the moves of stored events that the batch causes.
 #[derive(Default)]
@@ -59,21 +54,19 @@ pub struct Assignment {
     /// The events to insert. Each is replaced by a copy when its audience changes. The batch is empty if the engine
     /// only carries out `PendingMoves`.
     batch: Vec<Arc<Event>>,
-    /// The indexes of the batch's events that have no room yet, by the ids and addresses that they answer.
-    batch_answers: HashMap<String, Vec<usize>>,
+    /// The indexes of the batch's events that have no room yet, by the ids and addresses of their targets.
+    batch_children: HashMap<String, Vec<usize>>,
     /// The room of each id and address that is known to have one. It is `HELD` for a reply that this batch holds.
     rooms: HashMap<String, String>,
-    /// The references that have got a room, and whose stored answers the engine has not looked up yet.
-    unvisited: Vec<(char, String)>,
+    /// The references that have got a room, and whose stored children the engine has not looked up yet.
+    unvisited: Vec<Reference>,
     /// The planned moves, by the offsets of the stored events.
     moved: BTreeMap<i64, Moved>,
     /// The targets that are known to exist. `None` if the batch has no marked reply.
     present: Option<Parents>,
-    /// The references of the targets that are held.
-    held_targets: Vec<(char, String)>,
+    held_targets: Vec<Reference>,
     /// The held replies that become public, unless they get a room.
     released: HashSet<EventId>,
-    /// True once `decide_holds` has run. It runs once, when no room is left to pass on.
     has_decided_holds: bool,
 }
 
@@ -108,22 +101,20 @@ impl Assignment {
             ..Self::default()
         };
 
-        // Index the events that can still get a room by the targets that they answer.
         for (index, event) in batch.iter().enumerate().filter(|(_, event)| is_unassigned(event)) {
             for (_, value) in parent_references(event) {
                 assignment
-                    .batch_answers
+                    .batch_children
                     .entry(value.to_owned())
                     .or_default()
                     .push(index);
             }
         }
 
-        // Assign the rooms that events bring or name, and pass them on to their answers.
+        // Assign the rooms that events bring or name, and pass them on to their children.
         for (index, event) in batch.iter().enumerate() {
             if let Some(room) = event.room().or_else(|| own(event)).filter(|_| !is_held(event)) {
-                // `false`: the event does not inherit this room, so this does not make it early.
-                let references = assignment.assign_one(index, room, false);
+                let references = assignment.assign_one(index, room, Arrival::InOrder);
                 assignment.propagate(references, room);
             }
         }
@@ -155,7 +146,7 @@ impl Assignment {
     }
 
     /// Takes the result of looking up `targets`: the stored events, and the id and former room of each target that was
-    /// deleted from a room, in any order. Their answers in the batch inherit those rooms.
+    /// deleted from a room, in any order. Their children in the batch inherit those rooms.
     pub fn add_targets(&mut self, stored: &[Arc<Event>], removed: Vec<(EventId, String)>) {
         // Note for `decide_holds` which targets are held, and which are present.
         for event in stored {
@@ -178,8 +169,8 @@ impl Assignment {
 
         // The stored events come last, so a stored event's room overrides that of an earlier removal.
         for (value, room) in of_removed.chain(of_stored).collect::<BTreeMap<_, _>>() {
-            // The target arrived before this batch, so its direct answers are not early.
-            let references = self.assign_answers(&value, &room, false);
+            // The target arrived before this batch, so its direct children are not early.
+            let references = self.assign_children(&value, &room, Arrival::InOrder);
             self.propagate(references, &room);
             self.rooms.entry(value).or_insert(room);
         }
@@ -196,7 +187,7 @@ impl Assignment {
 
     /// Returns the tags whose stored events the engine must pass to [`plan_moves`](Self::plan_moves) next. An
     /// empty list ends the search.
-    pub fn next_answer_tags(&mut self) -> Vec<(char, String)> {
+    pub fn next_child_tags(&mut self) -> Vec<Reference> {
         // Rooms come first, so that a reply is held only if no parent gives it a room.
         if self.unvisited.is_empty() && !replace(&mut self.has_decided_holds, true) {
             self.decide_holds();
@@ -204,13 +195,12 @@ impl Assignment {
         take(&mut self.unvisited)
     }
 
-    /// Returns the lowest indexed time at which to look for the stored answers with a tag of this name.
+    /// Returns the lowest indexed time at which to look for the stored children with a tag of this name.
     ///
-    /// An index has two *halves*: events with an audience, including held replies, are indexed under times below those
-    /// of all public events. A search by id (`e`, `E`) covers both halves, so that it finds held replies. A search by
-    /// address covers only the public half, because the other one also has all answers to earlier versions of the
-    /// target. The held replies that it misses are left to [`settle`](super::held::settle), which runs later.
-    pub fn answers_since(name: char) -> i64 {
+    /// A search by id (`e`, `E`) covers both [halves](Half), so that it finds held replies. A search by address covers
+    /// only the public half, because the other one also has all children of earlier versions of the target. The held
+    /// replies that it misses are left to [`settle`](super::held::settle), which runs later.
+    pub fn children_since(name: char) -> i64 {
         let half = if matches!(name, 'e' | 'E') {
             Half::Whole
         } else {
@@ -220,13 +210,13 @@ impl Assignment {
         half.times(i64::MIN, i64::MAX).0
     }
 
-    /// Holds the marked replies that lack a parent, and the answers to held replies. Other marked replies
+    /// Holds the marked replies that lack a parent, and the children of held replies. Other marked replies
     /// become public (STORE-A06).
     fn decide_holds(&mut self) {
         let mut references = Vec::new();
         if let Some(mut present) = self.present.take() {
             // A marked reply that is stored already, and not held, is a duplicate and changes nothing. Remove its mark,
-            // or the answers to the stored reply would be held.
+            // or the children of the stored reply would be held.
             for event in &mut self.batch {
                 if is_held(event) && present.has(event) {
                     *event = Arc::new(event.to_public());
@@ -243,21 +233,21 @@ impl Assignment {
                 *event = Arc::new(if present.has_all_of(event) {
                     event.to_public()
                 } else {
-                    // The reply stays held: it has no former offset, and is early. Its own answers are held with it.
+                    // The reply stays held: it has no former offset, and is early. Its own children are held with it.
                     references.extend(super::references(event));
                     event.with_audience(HELD, None, true)
                 });
             }
         }
 
-        // The batch's answers to stored, held replies are held too, and count as early.
+        // The batch's children of stored, held replies are held too.
         for (_, value) in take(&mut self.held_targets) {
-            references.extend(self.assign_answers(&value, HELD, true));
+            references.extend(self.assign_children(&value, HELD, Arrival::Early));
         }
         self.propagate(references, HELD);
     }
 
-    /// Plans a move for each of these stored events that names a room, answers an event of a room, or is
+    /// Plans a move for each of these stored events that names a room, has a parent in a room, or is
     /// released. Each event comes with its offset.
     pub fn plan_moves(&mut self, mut stored: Vec<(i64, Arc<Event>)>) {
         stored.sort_unstable_by_key(|(offset, _)| *offset);
@@ -301,8 +291,7 @@ impl Assignment {
     /// Returns the stored events to move, and the batch with its audiences. The moves must be applied first.
     pub fn finish(mut self) -> (Vec<Moved>, Vec<Arc<Event>>) {
         for event in self.batch.iter_mut().filter(|event| event.room().is_none()) {
-            // `withdrawn` returns the references of a deletion request, and none for other events. The request belongs
-            // to a room only if all the events that it deletes are in that same room.
+            // A deletion request belongs to a room only if all the events that it deletes are in that same room.
             let rooms: Vec<_> = withdrawn(event).map(|(_, value)| self.rooms.get(value)).collect();
             if let [Some(room), ..] = rooms[..]
                 && room != HELD
@@ -317,105 +306,30 @@ impl Assignment {
 
     /// Sets the audience of one event of the batch, and returns that event's references. An event that another store
     /// has recorded as early stays early.
-    fn assign_one(&mut self, index: usize, room: &str, is_early: bool) -> Vec<(char, String)> {
-        let is_early = is_early || Canonical::new(self.batch[index].stored()).is_early();
+    fn assign_one(&mut self, index: usize, room: &str, arrival: Arrival) -> Vec<Reference> {
+        let is_early = arrival == Arrival::Early || Canonical::new(self.batch[index].stored()).is_early();
         self.batch[index] = Arc::new(self.batch[index].with_audience(room, None, is_early));
         references(&self.batch[index])
     }
 
-    /// Sets the audience of the batch's unassigned events that answer the id or address `value`, and returns their
-    /// references.
-    fn assign_answers(&mut self, value: &str, room: &str, is_early: bool) -> Vec<(char, String)> {
+    /// Sets the audience of the batch's unassigned children of the id or address `target`, and returns their references.
+    fn assign_children(&mut self, target: &str, room: &str, arrival: Arrival) -> Vec<Reference> {
         let mut references = Vec::new();
-        for index in self.batch_answers.remove(value).unwrap_or_default() {
+        for index in self.batch_children.remove(target).unwrap_or_default() {
             if is_unassigned(&self.batch[index]) {
-                references.extend(self.assign_one(index, room, is_early));
+                references.extend(self.assign_one(index, room, arrival));
             }
         }
         references
     }
 
-    /// Passes a room on from some references to their answers in the batch, at any depth. Those answers count as
-    /// early. It also queues each reference for the lookup of its stored answers.
-    fn propagate(&mut self, mut references: Vec<(char, String)>, room: &str) {
+    /// Passes a room on from some references to their children in the batch, at any depth. It also queues each
+    /// reference for the lookup of its stored children.
+    fn propagate(&mut self, mut references: Vec<Reference>, room: &str) {
         while let Some((name, value)) = references.pop() {
-            references.extend(self.assign_answers(&value, room, true));
+            references.extend(self.assign_children(&value, room, Arrival::Early));
             self.rooms.entry(value.clone()).or_insert_with(|| room.to_owned());
             self.unvisited.push((name, value));
         }
     }
-}
-
-/// Makes a store assign audiences, and assigns them to the events that it already has.
-///
-/// It continues where an earlier call has stopped. Once the work is done, a call only reads the saved
-/// progress. Returns `false` for a store that does not support audiences.
-pub async fn assign_stored(store: &dyn EventStore) -> Result<bool, Error> {
-    let Some(audiences) = store.audiences() else {
-        return Ok(false);
-    };
-
-    let log = store.log();
-    let state = log.state_of(PROGRESS_KEY.into()).await?;
-    let mut done = state
-        .and_then(|state| state.try_into().ok())
-        .map_or(0, i64::from_be_bytes);
-    if done == DONE && audiences.are_assigned().await? {
-        return Ok(true);
-    }
-
-    // This call moves nothing, but makes the store assign audiences to new events. So the scan can stop at the present
-    // end of the log.
-    audiences.assign(PendingMoves::default()).await?;
-    let end = log.end().await?;
-    // `done` is the offset that the scan has reached. If it is beyond the log's end, it is not valid for this log,
-    // and the scan starts again.
-    done = if done > end.offset() { 0 } else { done };
-
-    // Read the log from `done` on. Only accepted events matter, so the log may have forgotten old removals.
-    let limits = PageLimits {
-        events: 2_000,
-        bytes: 4 << 20,
-        ..PageLimits::default()
-    };
-    let start = LogPosition::new(end.epoch(), done).without_removals(end);
-    let mut tail = LogTail::new(store, Some(start))
-        .ignoring_removals()
-        .with_limits(limits);
-
-    let mut logged_tenth = None;
-    // Progress is saved only after a move, so an earlier call that saved any has moved events.
-    let mut has_moved = done > 0;
-    while done < end.offset() {
-        let Tailed::Changes(changes) = tail.read().await? else {
-            return Err(Error::Engine("the store has lost commits meanwhile".into()));
-        };
-        let events = changes.iter().filter_map(|change| match change {
-            Change::Accepted(accepted) => Some(&*accepted.event),
-            Change::Removed(_) => None,
-        });
-        let lacking = PendingMoves::among(audiences, &events.collect::<Vec<_>>()).await?;
-        done = tail.position().map_or(done, |position| position.offset());
-
-        if !lacking.is_empty() {
-            audiences.assign(lacking).await?;
-            has_moved = true;
-            log.save_state(PROGRESS_KEY.into(), Some(done.to_be_bytes().into()))
-                .await?;
-        }
-
-        // Log the progress once for each tenth of the log.
-        let tenth = done.saturating_mul(10) / end.offset();
-        if tenth < 10 && logged_tenth.replace(tenth) != Some(tenth) {
-            tracing::info!(percent = tenth * 10, "indexing the events of rooms");
-        }
-    }
-
-    if has_moved {
-        // Compact the public half of the indexes, which the moved events have left.
-        audiences.tidy().await?;
-    }
-    log.save_state(PROGRESS_KEY.into(), Some(DONE.to_be_bytes().into()))
-        .await?;
-    Ok(true)
 }

@@ -3,9 +3,8 @@
 //! An event of a room is indexed under a time far in the past. A scan selects a half by its range of times
 //! alone, so a reader of public events never steps over the rows of rooms. This is part of the stored format.
 //!
-//! A *room* is a NIP-29 group, and an event's *audience* is the room to which it belongs. An event with an audience
-//! has a `created_at` from 0 to 2^53 - 1. Subtracting 2^54 maps that range to `ROOMS`, far below the time of any
-//! event that a client can send.
+//! An event with an audience has a `created_at` from 0 to 2^53 - 1. Subtracting 2^54 maps that range to `ROOMS`, far
+//! below the time of any event that a client can send.
 
 use std::ops::RangeInclusive;
 

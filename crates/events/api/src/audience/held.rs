@@ -1,9 +1,6 @@
 //! Hides replies whose parent is missing, because that parent may belong to a private room (STORE-A06).
 //!
-//! A *room* is a NIP-29 group. An event's *audience* is the room that the store has assigned to it, and a public event
-//! has none. `Event::room` returns the audience, and `own` returns the room that an event's tags name. A *reply*, or
-//! *answer*, is any event that refers to others, its *parents*, and inherits their room. Reactions, zaps and reports
-//! are replies too.
+//! A *reply* is any event that has [parents](parent_references), so reactions, zaps and reports are replies too.
 //!
 //! A caller [marks](mark) a reply before it inserts it, by giving it the reserved audience [`HELD`]. The commit gives
 //! the reply its parent's room, or makes it public if all parents are public. If a parent is missing instead, the reply
@@ -99,7 +96,7 @@ impl Parents {
         self.ids.contains(&event.id())
     }
 
-    /// Returns `true` if the set has every event that a reply answers.
+    /// Returns `true` if the set has every parent of a reply.
     pub(super) fn has_all_of(&self, reply: &Event) -> bool {
         let Targets { ids, addresses } = targets([reply]);
         ids.iter()
@@ -169,7 +166,7 @@ pub async fn release(store: &dyn EventStore, ids: Vec<EventId>) -> Result<(), Er
     audiences.assign(lacking).await
 }
 
-/// Moves all held replies whose parents have arrived, and then their own answers. Returns the number of
+/// Moves all held replies whose parents have arrived, and then their own children. Returns the number of
 /// replies that stay held.
 pub async fn settle(store: &dyn EventStore) -> Result<u64, Error> {
     // A moved reply may be the parent of other held replies, which the next pass then moves. If a pass finds no fewer
@@ -222,9 +219,8 @@ async fn known_parents(store: &dyn Audiences, replies: &[Event]) -> Result<Known
                 .split_off(rest.addresses.len().saturating_sub(ADDRESSES_AT_ONCE)),
         };
 
-        // `take_stored` removes the events that it finds from `part`, so the remaining ids are not stored. Its second
-        // result, the offset of the read, is not needed.
-        parents.stored.extend(take_stored(store, &mut part).await?.0);
+        let (stored, _) = take_stored(store, &mut part).await?;
+        parents.stored.extend(stored);
         if !part.ids.is_empty() {
             let removed = store.removed_in_public(part.ids).await?;
             parents.removed_in_public.extend(removed);
@@ -244,8 +240,7 @@ fn due_moves(replies: &[Event], parents: KnownParents) -> PendingMoves {
     public.add_removed(parents.removed_in_public);
 
     // Divide the parents that are not held themselves into `public` and `in_rooms`, which has ids and addresses as tag
-    // values. `remembered` returns the room that a parent passes on to its replies. `references` returns the tags, each
-    // a name and a value, with which a reply can name the parent.
+    // values.
     let mut in_rooms = HashSet::new();
     for parent in parents.stored.iter().filter(|parent| parent.room() != Some(HELD)) {
         let Some(room) = remembered(parent) else {

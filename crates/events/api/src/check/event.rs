@@ -7,9 +7,6 @@
 //! 3. It calls `forbidden` to learn whether the event should have been removed, and passes the result to `forbid`.
 //!
 //! `check::compare` then reports the problems, and compares the rows with the index tables.
-//!
-//! An event's *owner* is the key that may delete it: its author, or the recipient of a gift wrap. `Facts` looks up the
-//! stored deletion requests (NIP-09), requests to vanish (NIP-62), and versions of replaceable events.
 
 use bytes::Bytes;
 use esker_nostr::{Event, EventError, EventFields, EventId, kind};
@@ -26,8 +23,8 @@ pub struct Examined {
     pub event: Option<Event>,
     /// The columns that are stored next to the JSON in the event's own row. They have the form of an index row, so that
     /// they can be compared like one.
-    pub own: IndexRow,
-    /// The rows that the event should have, computed from its JSON: its index rows, and the expected value of `own`.
+    pub stored_row: IndexRow,
+    /// The rows that the event should have, computed from its JSON: its index rows, and the expected value of `stored_row`.
     /// `None` if the JSON is damaged.
     pub rows: Option<Vec<IndexRow>>,
     /// The problems found so far, each with the part of the store that it concerns and a message for the operator.
@@ -37,8 +34,8 @@ pub struct Examined {
 impl Examined {
     /// Checks an event's JSON and id, and its signature if `check` asks for that. If the JSON is known to be damaged,
     /// pass empty bytes.
-    pub fn new(own: IndexRow, json: Bytes, check: Check) -> Self {
-        let seq = own.seq;
+    pub fn new(stored_row: IndexRow, json: Bytes, check: Check) -> Self {
+        let seq = stored_row.seq;
         let event = Event::from_canonical(json).ok();
 
         let mut problems = Vec::new();
@@ -62,7 +59,7 @@ impl Examined {
         Self {
             seq,
             event,
-            own,
+            stored_row,
             rows: None,
             problems,
         }
@@ -120,7 +117,7 @@ pub fn forbidden<F: Facts>(event: &Event, facts: &mut F) -> Result<Option<(Event
         return Ok(Some((id, Reason::Deleted)));
     }
 
-    // An address keeps only one version. A position is an event's `created_at` and id, which decide the newer of two.
+    // An address keeps only one version.
     let Some(address) = address else { return Ok(None) };
     let own = position(event);
     let other = facts.version(&address)?.filter(|version| *version != own);

@@ -2,7 +2,7 @@
 //!
 //! The store's check derives the rows that each event needs from its JSON, and then reads the index tables. Instead of
 //! keeping all those rows in memory, it keeps one small *balance* for each event, in which a needed row and the same
-//! stored row cancel out. An event is identified by `seq`, its sequence number in the change log.
+//! stored row cancel out.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -45,18 +45,16 @@ impl RowBalance {
         self.last
     }
 
-    /// Notes that an event is stored.
-    pub(super) fn know(&mut self, seq: i64) {
+    pub(super) fn mark_stored(&mut self, seq: i64) {
         *self.entry(seq) |= 1;
     }
 
-    /// Returns `true` if `know` has noted the event as stored.
-    pub(super) fn is_known(&self, seq: i64) -> bool {
+    pub(super) fn is_marked_stored(&self, seq: i64) -> bool {
         self.value(seq) & 1 > 0
     }
 
     /// Notes rows that events should have.
-    pub(super) fn needs(&mut self, rows: &[IndexRow]) {
+    pub(super) fn add_expected(&mut self, rows: &[IndexRow]) {
         self.rows += rows.len() as u64;
         for row in rows {
             let hash = self.hash_of(row);
@@ -66,7 +64,7 @@ impl RowBalance {
     }
 
     /// Notes rows that the tables have.
-    pub(super) fn has_all<'r>(&mut self, rows: impl IntoIterator<Item = &'r IndexRow>) {
+    pub(super) fn subtract_found<'r>(&mut self, rows: impl IntoIterator<Item = &'r IndexRow>) {
         for row in rows {
             if row.seq <= self.last {
                 let hash = self.hash_of(row);
@@ -89,6 +87,11 @@ impl RowBalance {
     /// True if an event has other rows than it should.
     pub(super) fn differs(&self, seq: i64) -> bool {
         self.value(seq) > 1 && !self.ignored.contains(&seq)
+    }
+
+    /// True if any event has other rows than it should.
+    pub(super) fn has_difference(&self) -> bool {
+        !self.different(0, 1).is_empty()
     }
 
     /// Returns up to `most` sequence numbers above `after` whose events have wrong rows, in ascending order.
@@ -138,16 +141,16 @@ mod tests {
         let mut balance = RowBalance::new(10_000);
         let row = |seq, column| IndexRow::new(0, seq, [column]);
         for seq in [1, 4_096, 9_999] {
-            balance.know(seq);
-            balance.needs(&[row(seq, 1), row(seq, 2)]);
+            balance.mark_stored(seq);
+            balance.add_expected(&[row(seq, 1), row(seq, 2)]);
         }
         assert_eq!(balance.different(0, 10), [1, 4_096, 9_999]);
         assert_eq!(balance.different(1, 1), [4_096]);
-        balance.has_all(&[1, 4_096, 9_999].map(|seq| row(seq, 2)));
+        balance.subtract_found(&[1, 4_096, 9_999].map(|seq| row(seq, 2)));
         // The last one is newer than the check.
-        balance.has_all(&[row(1, 1), row(4_096, 3), row(5_000, 1), row(10_001, 1)]);
+        balance.subtract_found(&[row(1, 1), row(4_096, 3), row(5_000, 1), row(10_001, 1)]);
         assert_eq!(balance.different(0, 10), [4_096, 5_000, 9_999]);
-        assert!(!balance.differs(1) && balance.differs(5_000) && !balance.is_known(5_000));
+        assert!(!balance.differs(1) && balance.differs(5_000) && !balance.is_marked_stored(5_000));
         balance.ignore(5_000);
         assert_eq!(balance.different(0, 10), [4_096, 9_999]);
     }

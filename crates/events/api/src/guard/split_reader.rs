@@ -1,15 +1,7 @@
 //! Counts and index-only results for a reader with a guard (STORE-A04).
 //!
-//! A *guard* is a test that hides events from a reader. An event's *audience* is the room (NIP-29 group) that it
-//! belongs to, and an event without one is *public*. Each index has two *halves*, one for public events and one for
-//! those of rooms.
-//!
 //! A guard needs whole events, which are slow to read. If it hides no public event, the query is *split*: the
 //! public half comes from the indexes alone, and only the events of rooms pass through the guard.
-//!
-//! An *outline* is a query's result without the events' text. It has each event's *offset*, its place in the store's
-//! change log. Its `Detail` can add the distinct authors, or each event's *position*: the time and id by which results
-//! are sorted.
 //!
 //! A result is read in parts, and each call returns the query for the next part. That query's `SplitCursor` holds the
 //! progress of both halves. Both are read as of the same offset (`as_of`), which the first read of the public half
@@ -101,9 +93,10 @@ impl<'s> SplitReader<'s> {
         let mut cursor = SplitCursor::resume(&query);
         let mut counted = 0;
         if let Some(public) = cursor.public.take(&query) {
-            let as_of;
-            (counted, cursor.public.query, as_of) = self.audiences.count_public(public).await?;
-            query.as_of.get_or_insert(as_of);
+            let page = self.audiences.count_public(public).await?;
+            counted = page.count;
+            cursor.public.query = page.next;
+            query.as_of.get_or_insert(page.as_of);
         }
 
         if cursor.public.query.is_none()
@@ -154,8 +147,7 @@ impl<'s> SplitReader<'s> {
             cursor.rooms.add(part, &mut outline);
         }
 
-        // Merge the waiting positions as far as their order is certain. `outline.positions` is an `Option`, which is
-        // `Some` whenever positions wait.
+        // Merge the waiting positions as far as their order is certain.
         while let Some((position, offset)) = cursor.next() {
             outline
                 .positions
@@ -167,9 +159,8 @@ impl<'s> SplitReader<'s> {
         Ok(outline)
     }
 
-    /// Answers one message of a reconciliation (NIP-77), in which two sides compare their sets of events by sums of
-    /// ids. The store has precomputed sums for the public events, but each step must read the times and ids (`items`)
-    /// of all visible events of rooms. Returns `None` if those are more than `most`.
+    /// Answers one message of a reconciliation. The store has precomputed sums for the public events, but each step must
+    /// read the times and ids of all visible events of rooms. Returns `None` if those are more than `most`.
     pub(super) async fn reconcile(self, step: Reconcile, most: usize) -> Result<Option<Answer>, Error> {
         let mut items = Vec::new();
         let mut pager = Pager::new(Query::new([step.filter()]));

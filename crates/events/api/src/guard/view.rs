@@ -1,16 +1,11 @@
 //! `Guarded` wraps an event store for one reader, and hides the events that this reader may not see.
 //!
-//! A *guard* is the test that decides this, for example by membership of a room (NIP-29 group). Its state follows the
-//! store's change log, so it must catch up to a change's *offset*, its position in that log, before it judges the
+//! A [`Guard`]'s state follows the store's change log, so it must catch up to a change's offset before it judges the
 //! change.
 //!
-//! Counts, outlines (results without the events' text) and reconciliations (NIP-77) have a fast path for a guard that
-//! hides only events of rooms. A `SplitReader` then takes the public events from the indexes alone, and reads and tests
-//! only the events of rooms. Where no `SplitReader` suits, as for a filter with a limit or a search, every matching
-//! event is read and tested.
-//!
-//! An *observer* is a callback that the store calls with new changes. A `Position` is an event's place in the order of
-//! a result, whereas a `LogPosition` is a place in the change log.
+//! Counts, outlines and reconciliations have a fast path for a guard that hides only events of rooms: see
+//! [`SplitReader`]. Where that does not suit, as for a filter with a limit or a search, every matching event is read and
+//! tested.
 
 use std::{
     fmt,
@@ -35,8 +30,14 @@ use crate::{
 pub struct Guarded {
     store: Arc<dyn EventStore>,
     guard: Arc<dyn Guard>,
-    /// Each observer, with the filtering wrapper that is registered in the store.
-    observers: Mutex<Vec<(Observer, Observer)>>,
+    observers: Mutex<Vec<FilteredObserver>>,
+}
+
+/// An observer of a [`Guarded`] store.
+struct FilteredObserver {
+    original: Observer,
+    /// Registered in the wrapped store. It passes the visible changes to `original`.
+    wrapper: Observer,
 }
 
 impl fmt::Debug for Guarded {
@@ -63,8 +64,8 @@ impl Guarded {
     /// rooms.
     #[doc(hidden)]
     pub async fn reconcile_by_sums(&self, step: Reconcile, most: usize) -> Result<Option<Answer>, Error> {
-        // `false` says that this continues no earlier query.
-        match SplitReader::new(&*self.store, &*self.guard, false) {
+        let has_begun = false;
+        match SplitReader::new(&*self.store, &*self.guard, has_begun) {
             Some(reader) => reader.reconcile(step, most).await,
             None => Ok(None),
         }
@@ -184,13 +185,16 @@ impl EventStore for Guarded {
 
         self.store.observe(Arc::clone(&guarded));
         let mut observers = self.observers.lock().unwrap_or_else(PoisonError::into_inner);
-        observers.push((observer, guarded));
+        observers.push(FilteredObserver {
+            original: observer,
+            wrapper: guarded,
+        });
     }
 
     fn unobserve(&self, observer: &Observer) {
         let mut observers = self.observers.lock().unwrap_or_else(PoisonError::into_inner);
-        for (_, guarded) in observers.extract_if(.., |(own, _)| Arc::ptr_eq(own, observer)) {
-            self.store.unobserve(&guarded);
+        for removed in observers.extract_if(.., |entry| Arc::ptr_eq(&entry.original, observer)) {
+            self.store.unobserve(&removed.wrapper);
         }
     }
 

@@ -7,7 +7,7 @@ use esker_events_api::{Part, Reporter, audience::Half, check::found, kinds::Kind
 
 use tokio_postgres::types::Type;
 
-use crate::{figures, parameters::Parameters, writing::Writer};
+use crate::{figures, parameters::Parameters, shared::SharedState};
 
 /// For each kind, the actual less the recorded number of events, of bytes, and of events of rooms (NIP-29 groups). The
 /// events of rooms are stored under shifted times, from `$1` to `$2`.
@@ -25,10 +25,10 @@ const TIME_LIMIT: Duration = Duration::from_hours(6);
 
 /// Reports wrong figures, and with `repair` corrects them. Concurrent writes change the events and the figures alike,
 /// so a difference stays valid and can be added later.
-pub(super) async fn check(writer: &Writer, repair: bool, report: Reporter<'_>) -> Result<(), Error> {
+pub(super) async fn check(shared: &SharedState, repair: bool, report: Reporter<'_>) -> Result<(), Error> {
     let (first, last) = Half::Rooms.times(0, i64::MAX);
     let of_rooms = [(&first as _, Type::INT8), (&last as _, Type::INT8)];
-    let rows = writer
+    let rows = shared
         .database
         .read_with("SET LOCAL jit = off", TIME_LIMIT, DIFFERENCES, &of_rooms);
 
@@ -43,8 +43,7 @@ pub(super) async fn check(writer: &Writer, repair: bool, report: Reporter<'_>) -
 
     let mut parameters = Parameters::default();
     if repair && let Some(add) = figures::add(&kinds, &mut parameters) {
-        // `true` takes the store's write lock.
-        let mut transaction = super::begin(writer, true).await?;
+        let mut transaction = super::begin(shared, repair).await?;
         transaction.query(&add, &parameters.list()).await?;
         transaction.commit().await?;
     }

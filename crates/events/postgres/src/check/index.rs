@@ -5,19 +5,10 @@
 //!
 //! 1. `events` and `rows` read everything in snapshots, which block nobody. A difference is only a suspicion, because a
 //!    write may have come between two snapshots.
-//! 2. `incomplete` and `extra` examine each suspect again in one transaction, and repair it if asked to.
+//! 2. `incomplete` and `stray` examine each suspect again in one transaction, and repair it if asked to.
 //!
-//! `begin(writer, false)` starts a snapshot. With `true`, it starts a transaction with the write lock, which `end`
-//! commits.
-//!
-//! `seq` is an event's offset in the change log. An `IndexRow` has a table's number, a `seq` and up to seven other
-//! columns. An event's *own row* presents the derived columns of the table `events` in that form, so that they are
-//! compared like an index row.
-//!
-//! A *request* is a request to delete (NIP-09) or to vanish (NIP-62). A request to vanish is *honoured* if it names
-//! this relay or all relays, and only then has an index row. The table `event_lists` has one row, or *list*, for all
-//! tags of a replaceable event, with an *entry* for each tag. `Secret` is the key of the store's hashes, and
-//! `IndexStates` tells which tags with long names are indexed.
+//! An event's *own row* presents the derived columns of the table `events` as an [`IndexRow`], so that they are compared
+//! like an index row.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -28,20 +19,21 @@ use esker_events_api::{
     check::{Examined, Incomplete, IndexRow, Tables, forbidden},
     indexes::IndexStates,
     keys::{self, Key, Secret},
-    sums::RunStart,
+    sums::SpanStart,
     vanish,
 };
 use esker_nostr::{Event, EventFields as _, kind};
 use tokio_postgres::{Row, types::Type};
 
-use super::{begin, end};
+use super::{begin, end, snapshot};
 use crate::{
     lists,
     parameters::{Parameters, with},
     rows,
+    shared::SharedState,
     store::error,
     sums,
-    writing::{Writer, facts, stored::intact},
+    writing::{facts, stored::intact},
 };
 
 /// The table number of the events' own rows. It follows the numbers of the real index tables.
@@ -52,13 +44,7 @@ const EVENT_COLUMNS: usize = rows::TABLES.len();
 
 const NEWEST: &str = "SELECT last_offset FROM {schema}.event_log";
 
-/// The columns of an event `e` and its list `l`, which [`event_columns`] reads by position:
-///
-/// - 0 to 6: `seq`, and the first six columns of the own row.
-/// - 7 and 10: the list's `entries` and `pubkey`.
-/// - 8 and 12: the JSON and its checksum, which `intact` compares.
-/// - 9 and 11: `mark`, a short hash of the author, and `id_rest`, the bytes of the id that `id_order` lacks.
-/// - 13: true if the list has another time, id or kind than its event.
+/// The columns of an [`EventRow`], from an event `e` and its [list](lists) `l`.
 const COLUMNS: &str = "e.seq, e.time, e.id_order, author, e.kind::bigint, coalesce(expires, 0), coalesce(address, 0), \
     entries, json, mark, pubkey, id_rest, checksum, ((l.time, l.id_order, l.kind) <> (e.time, e.id_order, e.kind)) IS TRUE";
 /// Joins each event `e` with its list `l`, if it has one. `OFFSET 0` keeps it a lookup for each event.
@@ -70,7 +56,7 @@ const NEXT: &str = "SELECT * FROM (SELECT *, sum(octet_length(json)) OVER (ORDER
     - octet_length(json) AS before FROM (SELECT * FROM {schema}.events WHERE seq > $1 ORDER BY seq LIMIT 250) e) e \
     WHERE before < 4194304";
 
-/// Those of the offsets `$1` whose events were *set aside*: moved to `damaged_events` because they are damaged.
+/// Those of the offsets `$1` whose events were set aside.
 const SET_ASIDE: &str = "SELECT seq FROM {schema}.damaged_events WHERE seq = ANY ($1)";
 
 /// Rewrites the derived columns of the event `$1`, and deletes its list, which the caller inserts again.
@@ -78,14 +64,16 @@ const SET_EVENT_COLUMNS: &str = "WITH lists AS (DELETE FROM {schema}.event_lists
     UPDATE {schema}.events SET time = $2, id_order = $3, author = $4, kind = $5::bigint::int, \
     expires = nullif($6, 0), address = nullif($7, 0), mark = $8, id_rest = $9 WHERE seq = $1";
 
-/// The tables during one check. The `Writer` has the store's database, options and secret.
-pub(super) struct CheckedTables<'w>(pub(super) &'w Writer);
+/// The tables during one check.
+pub(super) struct CheckedTables<'w> {
+    pub(super) shared: &'w SharedState,
+}
 
 impl Tables for CheckedTables<'_> {
     const NAMES: &'static [&'static str] = &[rows::name(0), rows::name(1), "events"];
 
     async fn newest(&self) -> Result<i64, Error> {
-        let rows = self.0.database.read(NEWEST, &[]).await.map_err(error)?;
+        let rows = self.shared.database.read(NEWEST, &[]).await.map_err(error)?;
         Ok(rows.first().map_or(0, |row| row.get(0)))
     }
 
@@ -101,7 +89,7 @@ impl Tables for CheckedTables<'_> {
         let read = async {
             let mut parameters = Parameters::default();
             let next = rows::next(table, after, &mut parameters);
-            let mut snapshot = begin(self.0, false).await?;
+            let mut snapshot = snapshot(self.shared).await?;
             let found = snapshot.query(&next, &parameters.list()).await?;
             snapshot.rollback().await?;
             Ok(found.iter().map(|row| rows::read(table, row)).collect())
@@ -113,15 +101,13 @@ impl Tables for CheckedTables<'_> {
         self.complete(&seqs, repair).await.map_err(error)
     }
 
-    async fn extra(&self, rows: Vec<IndexRow>, repair: bool) -> Result<Vec<IndexRow>, Error> {
-        self.remove_extra(rows, repair).await.map_err(error)
+    async fn stray(&self, rows: Vec<IndexRow>, repair: bool) -> Result<Vec<IndexRow>, Error> {
+        self.find_stray(rows, repair).await.map_err(error)
     }
 
-    /// Checks a part of the sums of ids that the store keeps for reconciliations (NIP-77), from `start` on. Returns the
-    /// problems, and the start of the next part.
-    async fn sums(&self, start: RunStart, repair: bool) -> Result<(Vec<String>, Option<RunStart>), Error> {
+    async fn sums(&self, start: SpanStart, repair: bool) -> Result<(Vec<String>, Option<SpanStart>), Error> {
         let check = async {
-            let mut transaction = begin(self.0, repair).await?;
+            let mut transaction = begin(self.shared, repair).await?;
             let checked = sums::check(&mut transaction, start, repair).await?;
             end(transaction, repair).await?;
             Ok(checked)
@@ -132,9 +118,15 @@ impl Tables for CheckedTables<'_> {
 
 impl CheckedTables<'_> {
     /// The rows that an event should have: its index rows, and last its own row.
-    fn rows(&self, indexes: &IndexStates, event: &Event, seq: i64, is_honoured: bool) -> Vec<IndexRow> {
+    fn expected_rows(
+        &self,
+        indexes: &IndexStates,
+        event: &Event,
+        seq: i64,
+        is_honoured: bool,
+    ) -> Vec<IndexRow> {
         let Key { time, id_order, .. } = Key::of(event, seq);
-        let secret = self.0.secret;
+        let secret = self.shared.secret;
         let address = Address::of(event).map_or(0, |address| secret.address(&address));
         let author = keys::author(event.pubkey());
         let expires = event.expiration().unwrap_or_default();
@@ -157,8 +149,8 @@ impl CheckedTables<'_> {
     /// Reads the next events after an offset, with the rows that each should have. It also reports an event that should
     /// not be stored at all, because a stored request or a newer version forbids it.
     async fn examine(&self, after: i64, check: Check) -> Result<Vec<Examined>, DatabaseError> {
-        let Writer { options, secret, .. } = self.0;
-        let mut snapshot = begin(self.0, false).await?;
+        let SharedState { options, secret, .. } = self.shared;
+        let mut snapshot = snapshot(self.shared).await?;
         let indexes = crate::indexes::read(&mut snapshot).await?;
         let next = format!("SELECT {COLUMNS} FROM ({NEXT}) e {WITH_LISTS} ORDER BY e.seq");
         let found = snapshot.query(&next, &[(&after, Type::INT8)]).await?;
@@ -166,9 +158,9 @@ impl CheckedTables<'_> {
             .iter()
             .map(|row| {
                 Examined::new(
-                    event_columns(row, *secret),
+                    EventRow::read(row).own_row(*secret),
                     // Missing or damaged JSON becomes empty, so the `Examined` has no `event`.
-                    intact(row, &self.0.damage).unwrap_or_default(),
+                    intact(row, &self.shared.damage).unwrap_or_default(),
                     check,
                 )
             })
@@ -179,9 +171,9 @@ impl CheckedTables<'_> {
             .filter_map(|examined| examined.event.clone())
             .map(Arc::new)
             .collect();
-        // Fetch the *facts*: the stored requests and versions that concern these events. `None` says that the query has
-        // not been run yet. The ignored second result has the requests that are known only from index rows.
-        let (mut stored, _) = facts::fetch(&mut snapshot, &events, self.0, None).await?;
+        let mut stored = facts::fetch(&mut snapshot, &events, self.shared, None)
+            .await?
+            .stored;
         snapshot.rollback().await?;
 
         // The sort makes the choice between two stored versions of one address the same in each batch.
@@ -190,7 +182,7 @@ impl CheckedTables<'_> {
         for examined in &mut examined {
             if let Some(event) = &examined.event {
                 let is_honoured = vanish::honours(event, &options.relay_urls);
-                examined.rows = Some(self.rows(&indexes, event, examined.seq, is_honoured));
+                examined.rows = Some(self.expected_rows(&indexes, event, examined.seq, is_honoured));
                 let Ok(forbidden) = forbidden(event, &mut facts);
                 examined.forbid(forbidden);
             }
@@ -201,19 +193,19 @@ impl CheckedTables<'_> {
     /// Returns each of these events that is stored and intact, with the rows that it lacks. A wrong own row counts as
     /// lacking. With `repair`, it also writes those rows.
     async fn complete(&self, seqs: &[i64], repair: bool) -> Result<Vec<Incomplete>, DatabaseError> {
-        let mut transaction = begin(self.0, repair).await?;
+        let mut transaction = begin(self.shared, repair).await?;
         let indexes = crate::indexes::read(&mut transaction).await?;
 
         let mut incomplete = Vec::new();
         let mut needed = Vec::new();
-        for (found, event) in stored(&mut transaction, seqs, self.0).await?.into_values() {
+        for (found, event) in stored(&mut transaction, seqs, self.shared).await?.into_values() {
             // The relay may have had another URL when a request to vanish arrived. So its row is required only if the
             // request names all relays.
-            let mut rows = self.rows(&indexes, &event, found.seq, vanish::names_all_relays(&event));
+            let mut rows = self.expected_rows(&indexes, &event, found.seq, vanish::names_all_relays(&event));
             // The last row is the expected own row. It is kept only if it differs from the stored one, `found`.
             let own = rows.pop().filter(|own| *own != found);
             if repair && let Some(own) = &own {
-                repair_event_columns(&mut transaction, own, &event, self.0.secret).await?;
+                repair_event_columns(&mut transaction, own, &event, self.shared.secret).await?;
             }
             needed.extend(rows);
             incomplete.push(Incomplete {
@@ -227,7 +219,7 @@ impl CheckedTables<'_> {
         if repair {
             let mut parameters = Parameters::default();
             let parts = rows::insert(&missing, &mut parameters);
-            run(&mut transaction, &parts, &parameters).await?;
+            execute_parts(&mut transaction, &parts, &parameters).await?;
         }
         end(transaction, repair).await?;
 
@@ -240,23 +232,23 @@ impl CheckedTables<'_> {
     }
 
     /// Returns those of the rows that no event needs, and with `repair` deletes them.
-    async fn remove_extra(
+    async fn find_stray(
         &self,
         mut rows: Vec<IndexRow>,
         repair: bool,
     ) -> Result<Vec<IndexRow>, DatabaseError> {
-        let mut transaction = begin(self.0, repair).await?;
+        let mut transaction = begin(self.shared, repair).await?;
         let indexes = crate::indexes::read(&mut transaction).await?;
         let seqs: Vec<_> = rows.iter().map(|row| row.seq).collect();
-        let stored = stored(&mut transaction, &seqs, self.0).await?;
+        let stored = stored(&mut transaction, &seqs, self.shared).await?;
 
-        // The rows that each stored event needs. The steps below drop from `rows` all that are not extra.
+        // The rows that each stored event needs. The steps below drop from `rows` all that are not stray.
         let mut needed: HashMap<i64, Vec<IndexRow>> = HashMap::new();
         for (seq, (_, event)) in &stored {
-            // Any request to vanish may have been honoured under an earlier URL, so its row is never extra.
+            // Any request to vanish may have been honoured under an earlier URL, so its row is never stray.
             needed.insert(
                 *seq,
-                self.rows(&indexes, event, *seq, event.kind() == kind::VANISH),
+                self.expected_rows(&indexes, event, *seq, event.kind() == kind::VANISH),
             );
         }
 
@@ -271,7 +263,7 @@ impl CheckedTables<'_> {
             row.table != rows::REQUESTS || aside.iter().all(|aside| aside.get::<_, i64>(0) != row.seq)
         });
 
-        // A row without an event is extra. Any other row uses up one match in `needed`, so a duplicate is extra too.
+        // A row without an event is stray. Any other row uses up one match in `needed`, so a duplicate is stray too.
         rows.retain(|row| {
             let Some(needed) = needed.get_mut(&row.seq) else {
                 return true;
@@ -283,7 +275,7 @@ impl CheckedTables<'_> {
         if repair {
             let mut parameters = Parameters::default();
             let parts = rows::delete(&rows, &mut parameters);
-            run(&mut transaction, &parts, &parameters).await?;
+            execute_parts(&mut transaction, &parts, &parameters).await?;
         }
         end(transaction, repair).await?;
         Ok(rows)
@@ -294,18 +286,15 @@ impl CheckedTables<'_> {
 async fn stored(
     transaction: &mut HeldTransaction,
     seqs: &[i64],
-    Writer { secret, damage, .. }: &Writer,
+    SharedState { secret, damage, .. }: &SharedState,
 ) -> Result<HashMap<i64, (IndexRow, Event)>, DatabaseError> {
     let stored = format!("SELECT {COLUMNS} FROM {{schema}}.events e {WITH_LISTS} WHERE e.seq = ANY ($1)");
     let rows = transaction.query(&stored, &[(&seqs, Type::INT8_ARRAY)]).await?;
     let event = |row: &Row| {
-        Some((
-            row.get(0),
-            (
-                event_columns(row, *secret),
-                Event::from_canonical(intact(row, damage)?).ok()?,
-            ),
-        ))
+        let columns = EventRow::read(row);
+        let own_row = columns.own_row(*secret);
+        let event = Event::from_canonical(intact(row, damage)?).ok()?;
+        Some((columns.seq, (own_row, event)))
     };
     Ok(rows.iter().filter_map(event).collect())
 }
@@ -327,7 +316,7 @@ async fn missing(
 }
 
 /// Runs data-changing statements together as one `WITH` statement, if there are any.
-async fn run(
+async fn execute_parts(
     transaction: &mut HeldTransaction,
     parts: &[String],
     parameters: &Parameters<'_>,
@@ -356,42 +345,69 @@ async fn repair_event_columns(
     transaction.query(SET_EVENT_COLUMNS, &parameters.list()).await?;
     let mut parameters = Parameters::default();
     let list = lists::insert([(row.seq, event)], secret, &mut parameters);
-    run(transaction, list.as_slice(), &parameters).await
+    execute_parts(transaction, list.as_slice(), &parameters).await
 }
 
-/// Builds an event's stored own row from a result of `COLUMNS`.
-///
-/// The own row has no column for `mark`, `id_rest` or the details of the list. So this function compares those with the
-/// JSON itself, and reports any mismatch as a wrong sum of the list.
-fn event_columns(row: &Row, secret: Secret) -> IndexRow {
-    let [time, id_order, author, kind, expires, address] = [1, 2, 3, 4, 5, 6].map(|column| row.get(column));
-    let entries = row.get::<_, Option<Vec<i64>>>(7).unwrap_or_default();
-    let mark: Option<i32> = row.get(9);
-    let pubkey: Option<&[u8]> = row.get(10);
-    let id_rest: Option<&[u8]> = row.get(11);
-    let list_has_other_key: bool = row.get(13);
-
-    // A null column comes from an older release, and is not compared. A list with a `pubkey` must have exactly the
-    // event's author and entries. A list without one is from an older release, which stored only 32 bits of each entry.
-    let is_wrong = |event: Event| {
-        mark.is_some_and(|mark| mark != rows::mark(event.pubkey(), secret))
-            || pubkey.is_some_and(|key| key != event.pubkey().0 || entries != lists::entries(&event, secret))
-            || pubkey.is_none() && entries.iter().any(|entry| i32::try_from(*entry).is_err())
-            || id_rest.is_some_and(|rest| rest != rows::id_rest(&event))
-    };
-    // No real list has the sum `i64::MIN`, so that value forces a mismatch.
-    let sum = if list_has_other_key || Event::from_canonical(json(row)).is_ok_and(is_wrong) {
-        i64::MIN
-    } else {
-        lists::sum(&entries)
-    };
-    IndexRow::new(
-        EVENT_COLUMNS,
-        row.get(0),
-        [time, id_order, author, kind, expires, address, sum],
-    )
+/// A row of [`COLUMNS`]. An optional column is null in a row of an older release, or if the event has no list.
+struct EventRow<'r> {
+    seq: i64,
+    /// The first six columns of the own row.
+    derived: [i64; 6],
+    list_entries: Vec<i64>,
+    json: &'r [u8],
+    mark: Option<i32>,
+    list_pubkey: Option<&'r [u8]>,
+    id_rest: Option<&'r [u8]>,
+    /// True if the list has another time, id or kind than its event.
+    list_has_other_key: bool,
 }
 
-fn json(row: &Row) -> Bytes {
-    Bytes::copy_from_slice(row.get(8))
+impl<'r> EventRow<'r> {
+    fn read(row: &'r Row) -> Self {
+        Self {
+            seq: row.get(0),
+            derived: [1, 2, 3, 4, 5, 6].map(|column| row.get(column)),
+            list_entries: row.get::<_, Option<Vec<i64>>>(7).unwrap_or_default(),
+            json: row.get(8),
+            mark: row.get(9),
+            list_pubkey: row.get(10),
+            id_rest: row.get(11),
+            list_has_other_key: row.get(13),
+        }
+    }
+
+    /// Builds the event's stored own row.
+    ///
+    /// The own row has no column for `mark`, `id_rest` or the details of the list. So any mismatch of those is reported
+    /// as a wrong sum of the list.
+    fn own_row(&self, secret: Secret) -> IndexRow {
+        let is_wrong = self.list_has_other_key
+            || Event::from_canonical(Bytes::copy_from_slice(self.json))
+                .is_ok_and(|event| self.contradicts(&event, secret));
+        // No real list has the sum `i64::MIN`, so that value forces a mismatch.
+        let sum = if is_wrong {
+            i64::MIN
+        } else {
+            lists::sum(&self.list_entries)
+        };
+        let [time, id_order, author, kind, expires, address] = self.derived;
+        IndexRow::new(
+            EVENT_COLUMNS,
+            self.seq,
+            [time, id_order, author, kind, expires, address, sum],
+        )
+    }
+
+    /// A null column is not compared. A list with a `pubkey` must have exactly the event's author and entries. A list
+    /// without one is from an older release, which stored only 32 bits of each entry.
+    fn contradicts(&self, event: &Event, secret: Secret) -> bool {
+        let entries = &self.list_entries;
+        self.mark
+            .is_some_and(|mark| mark != rows::mark(event.pubkey(), secret))
+            || self
+                .list_pubkey
+                .is_some_and(|key| key != event.pubkey().0 || *entries != lists::entries(event, secret))
+            || self.list_pubkey.is_none() && entries.iter().any(|entry| i32::try_from(*entry).is_err())
+            || self.id_rest.is_some_and(|rest| rest != rows::id_rest(event))
+    }
 }

@@ -1,22 +1,20 @@
 //! Checks the counters of the change log and the quarantine (DB-33), and the log's removals.
 //!
-//! The change log consists of the stored events and the rows of `event_removals`. One counter gives each an *offset*,
-//! in the column `seq`. The *quarantine* keeps removed events that can be restored, and numbers them with a sequence. A
-//! counter that is behind a value in use would hand out that value again.
+//! A counter that is behind a value in use would hand out that value again.
 
 use std::collections::HashMap;
 
 use esker_db_postgres::{Error, HeldTransaction};
 use esker_events_api::{
     CheckReport, Part, Reporter,
-    check::{found, removal_problem},
+    check::{LoggedRemoval, found},
     keys::id_order,
 };
 use esker_nostr::{Canonical, EventFields as _, EventId};
 use tokio_postgres::{Row, types::Type};
 
 use super::begin;
-use crate::{rows::with_ids, writing::Writer};
+use crate::{rows::with_ids, shared::SharedState};
 
 /// The log's counter, and the highest offset in use.
 const COUNTER: &str = "SELECT last_offset, greatest(coalesce((SELECT max(seq) FROM {schema}.events), 0), \
@@ -43,31 +41,30 @@ const FORGET: &str = "WITH gone AS (DELETE FROM {schema}.event_removals WHERE se
 
 /// Reports the problems, and with `repair` mends them. A wrong removal cannot be corrected, so it is forgotten together
 /// with all earlier ones.
-pub(super) async fn check(writer: &Writer, repair: bool, report: Reporter<'_>) -> Result<(), Error> {
-    let rows = writer.database.read(COUNTER, &[]).await?;
+pub(super) async fn check(shared: &SharedState, repair: bool, report: Reporter<'_>) -> Result<(), Error> {
+    let rows = shared.database.read(COUNTER, &[]).await?;
     let (counter, last): (i64, i64) = rows.first().map_or((0, 0), |row| (row.get(0), row.get(1)));
     if counter < last {
         let text = format!("the offset counter is at {counter}, but offset {last} is in use");
         found(report, Part::Log, text, repair);
         if repair {
-            repair_with(writer, SET_COUNTER, last).await?;
+            repair_with(shared, SET_COUNTER, last).await?;
         }
     }
 
-    if let Some(row) = writer.database.read(QUARANTINE_COUNTER, &[]).await?.first() {
+    if let Some(row) = shared.database.read(QUARANTINE_COUNTER, &[]).await?.first() {
         let value: i64 = row.get(0);
         let used: i64 = row.get(1);
         let text = format!("the counter of the quarantine is at {value}, but {used} is in use");
         found(report, Part::Log, text, repair);
         if repair {
-            repair_with(writer, SET_QUARANTINE_COUNTER, used).await?;
+            repair_with(shared, SET_QUARANTINE_COUNTER, used).await?;
         }
     }
 
     let mut after: i64 = 0;
     loop {
-        // `false` begins a snapshot, without the write lock.
-        let mut snapshot = begin(writer, false).await?;
+        let mut snapshot = super::snapshot(shared).await?;
         let removals = snapshot.query(REMOVALS, &[(&after, Type::INT8)]).await?;
         let stored = stored(&mut snapshot, &removals).await?;
         snapshot.rollback().await?;
@@ -78,13 +75,19 @@ pub(super) async fn check(writer: &Writer, repair: bool, report: Reporter<'_>) -
             let seq: i64 = row.get(0);
             let id: &[u8] = row.get(1);
             let is_stored_before = stored.get(id).is_some_and(|stored| *stored < seq);
-            let Some(problem) = removal_problem(id, row.get(2), row.get(3), is_stored_before) else {
+            let removal = LoggedRemoval {
+                id,
+                reason: row.get(2),
+                has_offset_of_event: row.get(3),
+                is_stored_before,
+            };
+            let Some(problem) = removal.problem() else {
                 continue;
             };
             let text = format!("the removal at offset {seq} {problem}");
             found(report, Part::Log, text, repair);
             if repair {
-                repair_with(writer, FORGET, seq).await?;
+                repair_with(shared, FORGET, seq).await?;
             }
         }
 
@@ -108,8 +111,8 @@ async fn stored(snapshot: &mut HeldTransaction, removals: &[Row]) -> Result<Hash
 }
 
 /// Runs a statement with this parameter under the write lock.
-async fn repair_with(writer: &Writer, statement: &str, offset: i64) -> Result<(), Error> {
-    let mut transaction = begin(writer, true).await?;
+async fn repair_with(shared: &SharedState, statement: &str, offset: i64) -> Result<(), Error> {
+    let mut transaction = begin(shared, true).await?;
     transaction.query(statement, &[(&offset, Type::INT8)]).await?;
     transaction.commit().await
 }

@@ -1,14 +1,7 @@
 //! Counts the index rows of one filter on the server, without transferring them (STORE-C03).
 //!
-//! An index has authors under short hashes, which two authors may share. A row *proves* a match only if it leaves no
-//! doubt about the author, and its kind is not *private* (served only to an event's author and recipients). One
-//! unproven row makes the count unusable, and the caller then reads the matching events instead.
-//!
-//! A *path* is the range of an index under one author or tag value, and one kind. An *offset* (`seq`) is a position in
-//! the change log.
-//!
-//! A store with *audiences* assigns events to rooms (NIP-29 groups), and indexes them in a separate range of
-//! times. A `Half` says which range a scan covers. `Half::Whole` covers both, and is for a store without audiences.
+//! An index has authors under short hashes, which two authors may share. One [unproven](super::index_only) row makes the
+//! count unusable, and the caller then reads the matching events instead.
 
 use esker_db_postgres::Error;
 use esker_events_api::audience::Half;
@@ -21,9 +14,8 @@ use crate::{log::only_row, parameters::Parameters};
 
 impl QueryExecutor<'_> {
     /// Returns the number of matches, and the newest offset that it includes. Returns `None` unless each
-    /// index row stands for exactly one match. `source` runs the statement.
+    /// index row stands for exactly one match.
     pub(crate) async fn count(&self, source: &mut Source<'_>) -> Result<Option<(u64, i64)>, Error> {
-        // `single_scan` is `None` unless one index scan, without reading whole events, answers the query.
         // With a limit, reading the rows is cheaper, because it stops early.
         let Some((filter, half, range, scan)) =
             self.single_scan().filter(|(filter, ..)| filter.limit.is_none())
@@ -33,12 +25,9 @@ impl QueryExecutor<'_> {
 
         let mut parameters = Parameters::default();
 
-        // A row of a `private` kind cannot prove that the reader may see its event. The `unseen` kinds are hidden from
-        // the reader altogether. `marks` are check values that tell apart authors with the same key.
         let (private, unseen) = private_kinds(filter);
-        // `rows` has two subqueries: `paths` lists the paths, and `of_path` selects the index rows of one of them.
         let Some(rows) =
-            scan.distinct_rows(range, marks(filter, self.writer.secret), unseen, &mut parameters)
+            scan.distinct_rows(range, marks(filter, self.shared.secret), unseen, &mut parameters)
         else {
             return Ok(None);
         };
@@ -47,7 +36,7 @@ impl QueryExecutor<'_> {
         // A subquery for the offsets of expired events. The list is incomplete if it has more than `MAX_EXPIRED`.
         let expired = self.expired(&mut parameters);
 
-        // `c` counts the unexpired rows of each path `p`. The answer has these columns: 1 the newest offset, 2 whether
+        // `c` counts the unexpired rows of each path `p`. The result has these columns: 1 the newest offset, 2 whether
         // the store has audiences, 3 whether every row is proven and the list of expired events is complete, 4 the
         // count. `select` adds column 0 itself.
         // `bool_and` of no rows is null, which `IS NOT FALSE` counts as proven.
@@ -62,7 +51,7 @@ impl QueryExecutor<'_> {
 
         let found = source.select(&sql, &parameters).await?;
         let found = only_row(&found)?;
-        self.writer.note_audiences(found.get(2));
+        self.shared.note_audiences(found.get(2));
 
         // A scan of the whole index assumes that the store has no rooms.
         let is_proven = found.get(3) && !(half == Half::Whole && found.get(2));

@@ -1,21 +1,11 @@
-//! Answers scans from the [head cache](crate::heads), and loads the heads that are missing or too short.
+//! Serves scans from the [head cache](crate::heads), and loads the heads that are missing or too short.
 //!
-//! A query reads an index with a *scan*. A `HeadRequest` is a scan that asks for the newest `limit` events of some
-//! *values* (ids, authors or tags) and kinds. A *path* is the range of the index under one value and kind, so 100
-//! authors and 2 kinds make 200 paths. A path's *head* is its newest rows. The cache merges heads to answer a request.
+//! A [`HeadRequest`] for 100 authors and 2 kinds has 200 paths. A head's *depth* is the number of keys that are read for
+//! it.
 //!
-//! A `Key` identifies the event of a row. Its `SortKey` is the part that orders results, and greater means newer. A
-//! head is complete above its `end`, and the path may have more rows at or below it. The `end` `EXHAUSTED` is the
-//! lowest sort key, and means that the head has all rows. A head's *depth* is the number of keys that are read for it.
-//!
-//! Other processes write too, so every statement in this file also returns the store's *version*: a generation, and the
-//! newest *offset* (position) in the change log. The cache *follows* that log to learn which heads are stale, and its
-//! answer is used only once it has reached the server's version. The *generation* changes whenever rows may have
-//! changed without an entry in the log, as after a repair or a crash. It comes from the unlogged table `event_era`,
-//! which a crash empties.
-//!
-//! `Writer` is the state of the open store, including its caches. `Source` runs a query's statements, on the primary or
-//! on a replica. `HeadIndex::Lists` is the index of the tags of replaceable events. An event's *text* is its JSON.
+//! Other processes write too, so every statement in this file also returns the [`StoreVersion`]. The cache follows the
+//! change log to learn which heads are stale, and its result is used only once it has reached the server's version. The
+//! version's generation comes from the unlogged table `event_era`, which a crash empties.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -33,7 +23,7 @@ use crate::{
     },
     log,
     parameters::Parameters,
-    writing::Writer,
+    shared::SharedState,
 };
 
 /// Begins a generation with a random number, unless one exists.
@@ -64,39 +54,53 @@ const LONGEST_TEXT: usize = 128 << 10;
 /// bypasses it.
 const MAX_CHANGES: i64 = 64;
 
-/// Returns the newest offset that the answer includes, and the keys for each request. Returns `None` if the
+/// The columns of the statement in [`read`], which returns one row for each [`HeadRead`]. From `KEYS` on, they are arrays
+/// with one element for each key.
+mod column {
+    pub(super) const GENERATION: usize = 1;
+    pub(super) const OFFSET: usize = 2;
+    /// The first of three.
+    pub(super) const KEYS: usize = 4;
+    /// The number, from 1, of the search that found the key.
+    pub(super) const SEARCH_NUMBERS: usize = 7;
+    pub(super) const KINDS: usize = 8;
+    pub(super) const TEXTS: usize = 9;
+    pub(super) const EXPIRATIONS: usize = 10;
+    pub(super) const CHECKSUMS: usize = 11;
+}
+
+/// Returns the newest offset that the result includes, and the keys for each request. Returns `None` if the
 /// server should run the scans instead.
 ///
 /// Each round loads the heads that the cache lacks, lets the cache catch up with the server, and asks the cache again.
 /// Even without a cache miss, one round is needed to learn the server's version.
 pub(super) async fn keys(
-    writer: &Writer,
+    shared: &SharedState,
     source: &mut Source<'_>,
     requests: &[HeadRequest],
 ) -> Result<Option<(i64, Vec<Vec<Key>>)>, Error> {
     // `found` has the keys or the cache miss of each request, as of the cache's version `followed`.
-    let (mut followed, mut found) = writer.heads.merge(requests);
+    let (mut followed, mut found) = shared.heads.merge(requests);
     for statement in 0..MAX_STATEMENTS {
         let Some(reads) = HeadRead::plan(requests, &found, statement == 0) else {
             break;
         };
-        // `now` is the server's current version.
-        let Some(now) = read(writer, source, &reads).await? else {
+        let Some(server_version) = read(shared, source, &reads).await? else {
             // No generation exists, so begin one for later queries. The server refuses that for a read-only role, which
             // bypasses the cache until another role has begun one.
-            let _refused = writer.database.write(BEGIN_GENERATION, &[]).await;
+            let _refused = shared.database.write(BEGIN_GENERATION, &[]).await;
             break;
         };
 
         // The query must see every earlier commit, so the cache has to reach the server's version.
-        let is_current = |followed: &StoreVersion| followed.includes(now);
+        let is_current = |followed: &StoreVersion| followed.includes(server_version);
         if !reads.is_empty() || !followed.as_ref().is_some_and(is_current) {
-            catch_up(writer, now).await;
+            catch_up(shared, server_version).await;
 
             // Keep `found` if no change since `then` concerns it. Otherwise merge the heads again.
-            followed = followed.and_then(|then| writer.heads.confirm(requests, &found, then));
+            followed = followed.and_then(|then| shared.heads.confirm(requests, &found, then));
             if followed.is_none() {
-                (followed, found) = writer.heads.merge(requests);
+                (followed, found) = shared.heads.merge(requests);
             }
         }
 
@@ -112,21 +116,21 @@ pub(super) async fn keys(
 
 /// Advances the cache to `now`, unless it is far behind. Errors are ignored here, because the task that
 /// follows the log reports them.
-async fn catch_up(writer: &Writer, now: StoreVersion) {
-    let _guard = writer.catching_up.lock().await;
-    match writer
+async fn catch_up(shared: &SharedState, now: StoreVersion) {
+    let _guard = shared.catching_up.lock().await;
+    match shared
         .heads
         .followed()
         .filter(|followed| followed.generation == now.generation)
     {
         // The cache has not followed this generation, so it starts afresh at `now`. The handle first learns whether the
-        // store has audiences (events in rooms), which decides the index ranges that queries scan.
-        None if writer.knows_audiences() || writer.read_audiences().await.is_ok() => {
-            writer.heads.begin_at(now);
+        // store has audiences, which decides the index ranges that queries scan.
+        None if shared.knows_audiences() || shared.read_audiences().await.is_ok() => {
+            shared.heads.begin_at(now);
         }
         Some(followed) if (1..=MAX_CHANGES).contains(&(now.offset - followed.offset)) => {
-            if let Ok(next) = log::changes_for_observers(writer, followed.offset, now.offset).await {
-                writer.update_caches(next.after, next.up_to, &next.changes);
+            if let Ok(next) = log::changes_for_observers(shared, followed.offset, now.offset).await {
+                shared.update_caches(next.after, next.up_to, &next.changes);
             }
         }
         _ => {}
@@ -151,7 +155,7 @@ impl<'p> HeadRead<'p> {
     /// Plans the reads that fill the cache misses. Returns `None` if they would be too large, or if the cache does not
     /// suit a request.
     ///
-    /// `found` has the cache's answer to each request. `is_first` is true for the first statement of `keys`.
+    /// `found` has the cache's result for each request. `is_first` is true for the first statement of `keys`.
     fn plan(
         requests: &[HeadRequest],
         found: &'p [Result<Vec<Key>, CacheMiss>],
@@ -239,24 +243,25 @@ impl<'p> HeadRead<'p> {
         }
     }
 
-    /// Caches the heads in a row of the server's answer.
-    ///
-    /// `read` is the version at which the row was read. Columns 4 to 6 have the keys, column 7 the number (from 1) of
-    /// the search that found each key, and column 8 its kind. There is one search per path, or per tag with
-    /// `is_by_tag`.
-    fn keep(&self, heads: &HeadCache, read: StoreVersion, row: &Row) {
+    /// Caches the heads that this read has found. There is one search per path, or per tag with `is_by_tag`.
+    fn keep(&self, heads: &HeadCache, read_at: StoreVersion, row: &Row) {
         // The keys of each search, with their kinds if it has several.
         let mut found = vec![Vec::new(); self.paths.len()];
-        let numbers = row.get::<_, Option<Vec<i64>>>(7).unwrap_or_default();
-        let mut kinds = row.get::<_, Option<Vec<i32>>>(8).unwrap_or_default().into_iter();
-        for (key, number) in read_keys(row, 4).zip(numbers) {
+        let numbers = row
+            .get::<_, Option<Vec<i64>>>(column::SEARCH_NUMBERS)
+            .unwrap_or_default();
+        let mut kinds = row
+            .get::<_, Option<Vec<i32>>>(column::KINDS)
+            .unwrap_or_default()
+            .into_iter();
+        for (key, number) in read_keys(row, column::KEYS).zip(numbers) {
             found[usize::try_from(number - 1).unwrap_or_default()].push((key, kinds.next()));
         }
 
         // In the index of lists, one search serves all paths, so their heads have the same end. If that search was cut
         // off at `depth`, the end is the oldest key that it has found for any path.
         let shared_end = self.is_of_lists().then(|| {
-            let all: BTreeSet<Key> = read_keys(row, 4).collect();
+            let all: BTreeSet<Key> = read_keys(row, column::KEYS).collect();
             all.first()
                 .filter(|_| all.len() >= self.depth)
                 .map_or(self.end, |key| sort_key(*key).max(self.end))
@@ -279,7 +284,7 @@ impl<'p> HeadRead<'p> {
             } else {
                 keys.into()
             };
-            (path.kind, Head { read, keys, end })
+            (path.kind, Head { read_at, keys, end })
         };
 
         // The searches are in the order of the paths. The cache stores all heads of one value together.
@@ -305,7 +310,7 @@ impl<'p> HeadRead<'p> {
 
 /// Reads heads, or only the version, with one statement. `None` if no generation has begun.
 async fn read(
-    writer: &Writer,
+    shared: &SharedState,
     source: &mut Source<'_>,
     reads: &[HeadRead<'_>],
 ) -> Result<Option<StoreVersion>, Error> {
@@ -315,10 +320,10 @@ async fn read(
     // a replica will, it returns the primary's generation and offset, because a replica cannot read an unlogged table.
     let generation = match source.primary().await? {
         // Only the version is needed, and concurrent queries share one statement for it.
-        None if reads.is_empty() => return writer.version_requests.submit(VersionRequest).await,
+        None if reads.is_empty() => return shared.version_requests.submit(VersionRequest).await,
         None => GENERATION.to_owned(),
         Some((Some(generation), _)) if !reads.is_empty() => parameters.bigint(generation),
-        // There is no head to read, or no generation, so the primary's version is the whole answer.
+        // There is no head to read, or no generation, so the primary's version is the whole result.
         Some((generation, offset)) => {
             return Ok(generation.map(|generation| StoreVersion { generation, offset }));
         }
@@ -335,40 +340,42 @@ async fn read(
     });
     let parts = parts.collect::<Vec<_>>().join(" UNION ALL ");
 
-    // One row for each read. The columns are: 0 the server's time (added by `select`), 1 the generation, 2 the offset,
-    // 3 `part`, and from 4 the arrays of `head_statements`.
     let sql = format!(
         "{generation}, l.last_offset, h.* FROM {{schema}}.event_log l CROSS JOIN ({parts}) h ORDER BY h.part"
     );
     let rows = source.select(&sql, &parameters).await?;
 
     let first = log::only_row(&rows)?;
-    let Some(generation) = first.get(1) else {
+    let Some(generation) = first.get(column::GENERATION) else {
         return Ok(None);
     };
     let now = StoreVersion {
         generation,
-        offset: first.get(2),
+        offset: first.get(column::OFFSET),
     };
 
     for (read, row) in reads.iter().zip(&rows) {
-        read.keep(&writer.heads, now, row);
+        read.keep(&shared.heads, now, row);
         if read.has_texts {
-            keep_texts(writer, row);
+            keep_texts(shared, row);
         }
     }
     Ok(Some(now))
 }
 
-/// Puts the texts in a row of the server's answer into the event cache `recent`, where the query finds them next.
+/// Puts the texts of a row into the event cache, where the query finds them next.
 ///
 /// A text that fails its checksum is recorded in `damage` and skipped.
-fn keep_texts(Writer { recent, damage, .. }: &Writer, row: &Row) {
-    let texts: Vec<Option<&[u8]>> = row.get::<_, Option<_>>(9).unwrap_or_default();
-    let expirations: Vec<Option<i64>> = row.get::<_, Option<_>>(10).unwrap_or_default();
-    let checksums: Vec<Option<i32>> = row.get::<_, Option<_>>(11).unwrap_or_default();
+fn keep_texts(SharedState { recent, damage, .. }: &SharedState, row: &Row) {
+    let texts: Vec<Option<&[u8]>> = row.get::<_, Option<_>>(column::TEXTS).unwrap_or_default();
+    let expirations: Vec<Option<i64>> = row.get::<_, Option<_>>(column::EXPIRATIONS).unwrap_or_default();
+    let checksums: Vec<Option<i32>> = row.get::<_, Option<_>>(column::CHECKSUMS).unwrap_or_default();
 
-    for (((key, json), expires), checksum) in read_keys(row, 4).zip(texts).zip(expirations).zip(checksums) {
+    for (((key, json), expires), checksum) in read_keys(row, column::KEYS)
+        .zip(texts)
+        .zip(expirations)
+        .zip(checksums)
+    {
         if let Some(json) = json.filter(|json| damage.passes(key.seq, json, checksum.map(i64::from))) {
             recent.keep_copy(key, json, expires);
         }

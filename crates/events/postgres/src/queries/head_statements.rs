@@ -1,11 +1,6 @@
 //! Builds the SQL statements that fill the query cache of [heads](crate::heads).
 //!
-//! A *path* is the range of an index under one value (a 64-bit number for an id, author or tag) and one kind or any.
-//! Its *head* is its newest rows. A *key* is an event's `time`, its `id_order` (the tie-break by id) and its `seq` (its
-//! offset in the change log). A greater key is newer, and a `SortKey` is a key without its `seq`. A *text* is an
-//! event's JSON. A *list* is the one row of `event_lists` that holds all tags of a replaceable event.
-//!
-//! One statement runs many *searches*, one for each path or tag, numbered from 1. It returns a single row of eight
+//! One statement makes many *searches*, one for each path or tag, numbered from 1. It returns a single row of eight
 //! parallel arrays, with an element for each event found. The arrays that it does not fill are null.
 //!
 //! - 1 to 3: the parts of the key.
@@ -13,8 +8,7 @@
 //! - 5: the kind, which only `of_tags` fills.
 //! - 6 to 8: the text, expiration and checksum, which only `of_paths` may fill.
 //!
-//! In the SQL, `p` is a search, `x` a row of the table, and `w` a row that was found. The methods of `Parameters` bind
-//! a value and return its placeholder, such as `$3`.
+//! In the SQL, `p` is a search, `x` a row of the table, and `w` a row that was found.
 
 use super::index_scan::{BY_AUTHOR, BY_TAG, EVENTS, KINDS_PRESENT, REPLACEABLE, TAGS};
 use crate::{
@@ -48,7 +42,7 @@ pub(super) fn of_paths(
         _ => (WITH_ID, "", "true"),
     };
     let values = parameters.bigints(paths.iter().map(|path| path.value).collect());
-    let [time, id_order] = [end.0, end.1].map(|number| parameters.bigint(number));
+    let [time, id_order] = [end.time, end.id_order].map(|number| parameters.bigint(number));
     let depth = parameters.size(depth);
 
     let (text_columns, texts) = longest_text.map_or(("", NO_TEXTS.to_owned()), |longest| {
@@ -110,8 +104,7 @@ pub(super) fn of_lists(
 ) -> String {
     let tags = parameters.bigints(paths.iter().map(|path| path.value).collect());
 
-    // `top` is the upper bound of both the time and the `id_order`, so the search starts at the newest event.
-    let [top, since] = [i64::MAX, end.0].map(|number| parameters.bigint(number));
+    let [top, since] = [i64::MAX, end.time].map(|number| parameters.bigint(number));
     let depth = parameters.size(depth);
 
     // 1. For each replaceable kind `k` in the store, the SQL function `events_with_list` finds the newest events.

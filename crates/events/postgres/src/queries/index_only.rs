@@ -1,18 +1,12 @@
-//! Answers one filter from index rows, without reading most of its events (STORE-C03). This serves counts and other
-//! results that need only an [`Outline`]: the offsets of the matching events, and optionally their ids or authors.
+//! Finds one filter's matches in index rows, without reading most of its events (STORE-C03). This serves counts and other
+//! results that need only an [`Outline`].
 //!
 //! An index row is *proven* if the row alone shows that its event matches the filter and is visible to the reader. The
 //! event of an unproven row is fetched and compared with the filter. For example, the row of a *private* kind is
 //! unproven, because only the event's author and recipients may see it.
 //!
-//! A row's *sort key* is its event's time and the first 8 bytes of its id. A `Key` is a sort key with the event's
-//! *offset* (`seq`) in the change log. Only whole ids can order two events with the same sort key, so this file stops
-//! before such a pair, and leaves it to an ordinary query, which reads whole events.
-//!
-//! `self.progress` is the query's cursor: the position `after` which it continues, the events `remaining` under each
-//! filter's limit, and the offset `as_of` above which events are ignored. An index has one *half* for public events and
-//! one for the events of rooms (NIP-29 groups). `Half::Whole` assumes that the store has no rooms. A *plan* is a set of
-//! index scans that together find all matches of a filter.
+//! Only whole ids can order two events with the same [sort key](crate::heads::SortKey), so this file stops before such a
+//! pair, and leaves it to an ordinary query, which reads whole events.
 
 use esker_db_postgres::Error;
 use esker_events_api::{
@@ -29,6 +23,7 @@ use super::{
     source::read_keys,
 };
 use crate::{parameters::Parameters, rows};
+use tokio_postgres::Row;
 
 /// The most expired events whose offsets a statement lists, to hide their rows. While more await their periodic
 /// removal, queries read whole events instead.
@@ -43,14 +38,43 @@ const ID_REST: &str = "FROM 24 FOR 48";
 /// The same for the author's 32 bytes.
 const AUTHOR: &str = "FROM 84 FOR 64";
 
-/// A row's `Key`, and its *proof*, which is `None` for an unproven row. A proof has the bytes that the outline needs
-/// besides the `Key`: the rest of the id, the author, or none.
-type IndexRow = (Key, Option<Vec<u8>>);
+struct ScannedRow {
+    key: Key,
+    /// The bytes that the outline needs besides the key: the rest of the id, the author, or none. `None` for an unproven
+    /// row.
+    proof: Option<Vec<u8>>,
+}
+
+/// The result of the statement in [`QueryExecutor::read_index_rows`].
+struct ScanResult {
+    newest_offset: i64,
+    expired_offsets: Vec<i64>,
+    rows: Vec<ScannedRow>,
+    /// True if the scan ended before its limit, with rows left.
+    ends_early: bool,
+    has_audiences: bool,
+}
+
+impl ScanResult {
+    fn read(row: &Row) -> Self {
+        let proofs = row.get::<_, Option<Vec<Option<Vec<u8>>>>>(6).unwrap_or_default();
+        Self {
+            newest_offset: row.get(1),
+            expired_offsets: row.get(2),
+            rows: read_keys(row, 3)
+                .zip(proofs)
+                .map(|(key, proof)| ScannedRow { key, proof })
+                .collect(),
+            ends_early: row.get(7),
+            has_audiences: row.get(8),
+        }
+    }
+}
 
 /// The next rows of a filter.
 struct IndexRows {
     /// The newest first, each with a sort key of its own.
-    rows: Vec<IndexRow>,
+    rows: Vec<ScannedRow>,
     /// True if the scan may have further rows.
     more: bool,
     /// The offsets of expired events, in order.
@@ -74,16 +98,15 @@ impl QueryExecutor<'_> {
         let as_of = self.progress.as_of.unwrap_or(i64::MAX);
         let unproven: Vec<Key> = rows
             .iter()
-            .filter(|(_, proof)| proof.is_none())
-            .map(|(key, _)| *key)
+            .filter(|row| row.proof.is_none())
+            .map(|row| row.key)
             .collect();
 
-        // The JSON of unproven rows is fetched in batches. `texts` is the rest of the current batch, `read` counts the
-        // fetched events, and `reads` the batches.
+        // The JSON of unproven rows is fetched in batches. `texts` is the rest of the current batch.
         let mut texts = Vec::new().into_iter();
-        let mut read = 0;
-        let mut reads = 0;
-        for (key, proof) in rows {
+        let mut fetched_events = 0;
+        let mut batches = 0;
+        for ScannedRow { key, proof } in rows {
             let before = outline.offsets.len();
             if let Some(proof) = proof {
                 if key.seq <= as_of && hidden.binary_search(&key.seq).is_err() {
@@ -92,15 +115,15 @@ impl QueryExecutor<'_> {
             } else {
                 if texts.len() == 0 {
                     // End this part of the result if it has used up its statements or the query's time budget.
-                    if reads == MAX_READS || source.is_spent() {
+                    if batches == MAX_READS || source.is_spent() {
                         return Ok(Some(true));
                     }
                     texts = self
-                        .texts(source, &unproven[read..], RoundLimits::MANY)
+                        .texts(source, &unproven[fetched_events..], RoundLimits::MANY)
                         .await?
                         .into_iter();
-                    read += texts.len();
-                    reads += 1;
+                    fetched_events += texts.len();
+                    batches += 1;
                 }
 
                 let stored = texts
@@ -123,7 +146,7 @@ impl QueryExecutor<'_> {
         Ok(Some(more))
     }
 
-    /// Returns the one scan that answers the rest of the query. Returns `None` if it takes several, or if the
+    /// Returns the one scan that serves the rest of the query. Returns `None` if it takes several, or if the
     /// filter or the cursor needs whole events.
     pub(super) fn single_scan(&self) -> Option<(&Filter, Half, Range, IndexScan)> {
         let mut open = (0..self.progress.filters.len()).filter(|index| self.progress.is_open(*index));
@@ -151,7 +174,7 @@ impl QueryExecutor<'_> {
             filter,
             half,
             range.within(half)?,
-            single_scan(filter, self.writer.secret)?,
+            single_scan(filter, self.shared.secret)?,
         ))
     }
 
@@ -182,12 +205,10 @@ impl QueryExecutor<'_> {
         let limit = most.min(remaining).clamp(1, 1 << 20) + 1;
         let mut parameters = Parameters::default();
         let (private, unseen) = private_kinds(filter);
-        // `proofs` is a query for the scan's rows. Its column `is_match` is true if the row alone shows that the event
-        // meets the scan's condition. Some scans have no such query.
         let Some(proofs) = scan.proofs(
             range,
             limit,
-            marks(filter, self.writer.secret),
+            marks(filter, self.shared.secret),
             unseen,
             &mut parameters,
         ) else {
@@ -198,9 +219,6 @@ impl QueryExecutor<'_> {
         let needed = needed(outline);
         let expired = self.expired(&mut parameters);
 
-        // The columns are: 0 the server's time (added by `select`), 1 the newest offset, 2 the expired offsets, 3 to 5
-        // the keys, 6 the needed bytes of each row (null if unproven), 7 whether the scan ended before its limit with
-        // rows left, 8 whether the store has rooms.
         let sql = format!(
             "l.last_offset, ARRAY ({expired}), k.*, l.has_audiences \
              FROM {{schema}}.event_log l CROSS JOIN (SELECT array_agg(time), array_agg(id_order), array_agg(seq), \
@@ -208,26 +226,23 @@ impl QueryExecutor<'_> {
         );
 
         let found = source.select(&sql, &parameters).await?;
-        let found = crate::log::only_row(&found)?;
-        self.writer.note_audiences(found.get(8));
+        let found = ScanResult::read(crate::log::only_row(&found)?);
+        self.shared.note_audiences(found.has_audiences);
         // The scan was planned for a store without rooms, but this one has some.
-        if half == Half::Whole && found.get(8) {
+        if half == Half::Whole && found.has_audiences {
             return Ok(None);
         }
 
         // A replica that fetches the events must have everything that this statement saw.
-        source.needs(found.get(1));
-        self.progress.as_of.get_or_insert(found.get(1));
-        let mut hidden: Vec<i64> = found.get(2);
+        source.needs(found.newest_offset);
+        self.progress.as_of.get_or_insert(found.newest_offset);
+        let mut hidden = found.expired_offsets;
         hidden.sort_unstable();
-        let proofs = found
-            .get::<_, Option<Vec<Option<Vec<u8>>>>>(6)
-            .unwrap_or_default();
-        let mut rows: Vec<IndexRow> = read_keys(found, 3).zip(proofs).collect();
+        let mut rows = found.rows;
 
-        // A scan of lists (the tags of replaceable events) ignores the limit, and returns all its rows.
+        // A scan of lists ignores the limit, and returns all its rows.
         let is_cut = rows.len() >= limit && !matches!(scan, IndexScan::Lists(..));
-        let more = order(&mut rows, is_cut) || found.get(7);
+        let more = order(&mut rows, is_cut) || found.ends_early;
 
         // Whole events are needed if no row could be ordered, or if the list of expired events is incomplete.
         let is_stuck = more && rows.is_empty() || hidden.len() > MAX_EXPIRED;
@@ -266,10 +281,9 @@ pub(super) fn private_kinds(filter: &Filter) -> (&[u16], &[u16]) {
     }
 }
 
-/// Returns the values with which a scan proves a row's author: each author's index value XOR that author's *mark*.
+/// Returns the values with which a scan proves a row's author: each author's index value XOR that author's mark.
 ///
-/// The index value is only the first 64 bits of the public key, which two authors can share. So each row also stores a
-/// mark, a check value that is derived from the author and the store's `secret`.
+/// The index value is only the first 64 bits of the public key, which two authors can share.
 pub(super) fn marks(filter: &Filter, secret: Secret) -> Vec<i64> {
     let authors = filter.authors.iter().flat_map(|authors| authors.iter());
     authors
@@ -296,13 +310,13 @@ fn needed(outline: &Outline) -> String {
 ///
 /// It drops everything from the first two rows that share a sort key, which only whole ids can order. `is_cut` says
 /// that the scan has reached its limit. Then the last row is dropped too, as an unread row may share its sort key.
-fn order(rows: &mut Vec<IndexRow>, is_cut: bool) -> bool {
-    rows.sort_unstable_by_key(|(key, _)| std::cmp::Reverse(*key));
-    rows.dedup_by_key(|(key, _)| *key);
+fn order(rows: &mut Vec<ScannedRow>, is_cut: bool) -> bool {
+    rows.sort_unstable_by_key(|row| std::cmp::Reverse(row.key));
+    rows.dedup_by_key(|row| row.key);
 
     let shared = rows
         .windows(2)
-        .position(|pair| pair[0].0.same_sort_key(pair[1].0));
+        .position(|pair| pair[0].key.same_sort_key(pair[1].key));
     let end = shared.or(is_cut.then(|| rows.len() - 1));
     end.inspect(|end| rows.truncate(*end)).is_some()
 }

@@ -1,38 +1,27 @@
 //! Builds the SQL of index scans, which read from the newest event to the oldest.
 //!
-//! A *path* is the range of an index under one prefix, such as one author and one kind. Only the rows within
-//! a path are ordered by time, so a scan reads up to its limit from each of its paths, and sorts them.
+//! Only the rows within a [path](crate::heads::Path) are ordered by time, so a scan reads up to its limit from each of
+//! its paths, and sorts them.
 //!
 //! The statements leave the planner no choice of index: every path is a lateral subquery with a limit, and
 //! only one index has its columns and its order. `query_plans.rs` tests this.
 //!
-//! An index does not store ids, authors, tags or addresses, but 64-bit *keys* that are derived from them, and that may
-//! collide. So a row is only a candidate until its event is read. An author's *mark* is a check value that tells apart
-//! authors with the same key.
+//! An index stores [lookup keys](esker_events_api::keys), which may collide. So a row is only a candidate until its event
+//! is read.
 //!
-//! Rows are ordered by their *sort key*, descending: `time`, and then `id_order`. That is the id's first 64 bits,
-//! inverted, so that lower ids come first. `seq` identifies the event: it is the event's offset in the change log. A
-//! replaceable event keeps all its tags in one row, its *list*, instead of one row for each tag.
-//!
-//! An `IndexScan` builds these queries:
-//!
-//! - `newest` finds the newest rows. `feed` is an alternative to it for many authors.
-//! - `count` counts rows up to a limit.
-//! - `proofs` and `distinct_rows` also tell which rows *prove* a match, so that their events need not be read.
-//!
-//! Each builder binds its values in `parameters`, whose methods return the text that stands for the value in the SQL.
+//! This file builds the queries for the newest rows and for their number. `feed.rs` has an alternative for many authors,
+//! and `proofs.rs` the queries that need no events.
 //!
 //! In the SQL, `p` is a path, `x` a row of the table, and `w` a row that was found. `OFFSET 0` keeps the planner from
 //! merging a subquery with the outer conditions.
 
-use esker_events_api::{
-    Position,
-    audience::{Half, created_at},
-    keys::Key,
-};
+mod feed;
+mod proofs;
+mod range;
 
+pub(crate) use self::range::Range;
 use crate::{
-    heads::{HeadIndex, HeadRequest, SortKey},
+    heads::{HeadIndex, HeadRequest},
     parameters::Parameters,
     rows::{AT_ADDRESS, WITH_ID},
 };
@@ -58,84 +47,13 @@ pub(crate) enum IndexScan {
     Lists(Vec<i64>, Option<Vec<u16>>),
 }
 
-/// The two queries with which a caller counts the events of a scan, path by path.
-pub(crate) struct DistinctRows {
-    /// Selects the paths.
-    pub(crate) paths: String,
-    /// Selects the rows of the path `p`, each with the column `is_match`.
-    pub(crate) of_path: String,
-}
-
-/// The part of an index that a scan reads, from the newest event to the oldest.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Range {
-    /// The time and the [`id_order`](Key::id_order) at which the scan starts, inclusive.
-    from: SortKey,
-    /// The oldest time, inclusive.
-    since: i64,
-}
-
-impl Range {
-    /// Returns the range of the events between the times `since` and `until`, both inclusive, or `None` if it is empty.
-    ///
-    /// `position` is the time and the full id of an event after which the scan continues.
-    pub(crate) fn after(position: Option<Position>, since: Option<i64>, until: Option<i64>) -> Option<Self> {
-        let mut from = (i64::MAX, i64::MAX);
-        if let Some(position) = position {
-            let key = Key::after(position);
-            from = (key.time, key.id_order);
-            // The range normally includes the position's own sort key, because a later id may share its first 64 bits.
-            // If the rest of the id is all ones, there is no such id, so the range starts at the next lower sort key.
-            if key.position() == position {
-                from = match key.id_order.checked_sub(1) {
-                    Some(lower) => (key.time, lower),
-                    None => (key.time.checked_sub(1)?, i64::MAX),
-                };
-            }
-        }
-
-        let until = until.unwrap_or(i64::MAX);
-        let range = Self {
-            from: from.min((until, i64::MAX)),
-            since: since.unwrap_or(i64::MIN),
-        };
-        (range.since <= range.from.0).then_some(range)
-    }
-
-    /// Translates the range to the times under which one half of the index stores its events. Returns `None`
-    /// if the result is empty.
-    ///
-    /// One half has the public events. The other has the events of rooms (NIP-29 groups), under times that are shifted
-    /// below all public ones. `created_at` undoes that shift.
-    pub(crate) fn within(self, half: Half) -> Option<Self> {
-        let (since, time) = half.times(self.since, self.from.0);
-
-        // If the half's bounds have clamped the time, the range includes every id at that time.
-        let id_order = if created_at(time) == self.from.0 {
-            self.from.1
-        } else {
-            i64::MAX
-        };
-        let from = (time, id_order);
-        (since <= time).then_some(Self { from, since })
-    }
-}
-
 /// A scan with at least this many paths takes two passes. The first reads two rows of each path, which gives
 /// a lower bound for the times in the result. The second reads on only where both rows are within that bound.
 const TWO_PASS_PATHS: usize = 9;
 
-/// The rows that a [feed scan](IndexScan::feed) may read per author, and in total. Seeking to one author costs about as
-/// much as reading 16 rows.
-const FEED_ROWS: usize = 25;
-const MAX_FEED_ROWS: usize = 10_000;
-
 /// The rows that a feed scan samples to judge whether it would find enough. On a public relay, most are by
 /// other authors. `proofs` uses a sample of the same size to find the densest path.
 const SAMPLE: usize = 48;
-
-/// Below this limit, [`IndexScan::proofs`] does not halve it: surplus rows cost less than more statements.
-const MIN_HALVED_LIMIT: usize = 256;
 
 /// The conditions that a row `x` is on the path `p`.
 pub(super) const BY_AUTHOR: &str = "x.author = p.value AND x.kind = p.kind";
@@ -176,7 +94,7 @@ impl IndexScan {
             // Most combinations of an author and a `d` value do not exist, and one search for all is twice as fast.
             let addresses = parameters.bigints(addresses.clone());
             let [time, id_order, since] =
-                [range.from.0, range.from.1, range.since].map(|bound| parameters.bigint(bound));
+                [range.from.time, range.from.id_order, range.since].map(|bound| parameters.bigint(bound));
             return format!(
                 "SELECT time, id_order, seq FROM (SELECT * FROM {EVENTS} WHERE address = ANY ({addresses}) OFFSET 0) x \
                  WHERE (time, id_order) <= ({time}, {id_order}) AND time >= {since} {order} LIMIT {limit}"
@@ -236,92 +154,6 @@ impl IndexScan {
         )
     }
 
-    /// Builds a query for the newest rows in the range that reads only the index, and no events. Returns `None` if this
-    /// index cannot prove matches, or the scan has too many paths.
-    ///
-    /// Each of `marks` is a wanted author's key XOR that author's mark. `unseen` has the kinds that are hidden from the
-    /// reader, which the query may leave out. Besides `time`, `id_order`, `seq` and `kind`, the columns are:
-    ///
-    /// - `is_match`: true if the row alone proves that its event meets the scan's condition;
-    /// - `pubkey` and `id_rest`: the author and the last 24 bytes of the id, or null if the index lacks them;
-    /// - `ends_early`: true if the query has stopped at a time below which rows remain.
-    ///
-    /// Reading the whole limit from each of several paths would waste most rows. So all paths stop at the time at which
-    /// the *densest* one, which has the most recent rows, has yielded the limit, or half of a large limit.
-    /// where the densest has yielded half of a large limit, and `ends_early` reports that.
-    pub(crate) fn proofs(
-        &self,
-        range: Range,
-        limit: usize,
-        marks: Vec<i64>,
-        unseen: &[u16],
-        parameters: &mut Parameters<'_>,
-    ) -> Option<String> {
-        let (is_match, id_rest) = match self {
-            Self::Lists(tags, Some(kinds)) if tags.len() == 1 && kinds.len() == 1 => {
-                return Some(whole_list(tags[0], kinds[0], range, parameters));
-            }
-            _ if self.count_paths() >= TWO_PASS_PATHS => return None,
-            Self::Authors(..) => (is_marked(marks, parameters), "x.id_rest"),
-            Self::Tags(..) | Self::Kinds(_) => ("true".to_owned(), "NULL::bytea"),
-            _ => return None,
-        };
-
-        let (paths, condition) = self.paths(parameters)?;
-        let columns =
-            format!(", x.kind, {is_match} AS is_match, NULL::bytea AS pubkey, {id_rest} AS id_rest");
-        let rows = self.rows_with(&columns, condition, range, parameters);
-        let unseen = parameters.kinds(unseen.iter().copied());
-        let paths = format!("SELECT * FROM ({paths}) p WHERE p.kind <> ALL ({unseen})");
-        let most = parameters.size(limit);
-        if self.count_paths() == 1 {
-            return Some(format!(
-                "SELECT w.*, false AS ends_early FROM ({paths}) p CROSS JOIN LATERAL ({rows} LIMIT {most}) w"
-            ));
-        }
-
-        // `densest` is the path whose row after the first `SAMPLE` is the newest. `floor` is the time of its row after
-        // the first `half`, or null if there is none. All paths are read down to that time.
-        let recent = format!("{condition} AND x.time >= coalesce(f.time, {})", i64::MIN);
-        let recent = self.rows_with(&columns, &recent, range, parameters);
-        let half = parameters.size(if limit < MIN_HALVED_LIMIT {
-            limit
-        } else {
-            limit / 2
-        });
-        Some(format!(
-            "WITH paths AS MATERIALIZED ({paths}), \
-             densest AS (SELECT p.* FROM paths p CROSS JOIN LATERAL ({rows} OFFSET {SAMPLE} LIMIT 1) w ORDER BY w.time DESC LIMIT 1), \
-             floor AS MATERIALIZED (SELECT max(w.time) AS time FROM densest p CROSS JOIN LATERAL ({rows} OFFSET {half} LIMIT 1) w) \
-             SELECT w.*, f.time IS NOT NULL AS ends_early FROM floor f CROSS JOIN paths p CROSS JOIN LATERAL ({recent} LIMIT {most}) w \
-             ORDER BY w.time DESC, w.id_order DESC LIMIT {most}"
-        ))
-    }
-
-    /// Builds the queries for all rows of the range. Returns `None` if this index cannot prove matches, or if an event
-    /// may have several rows, as with several tags. The arguments are those of [`proofs`](Self::proofs).
-    pub(crate) fn distinct_rows(
-        &self,
-        range: Range,
-        marks: Vec<i64>,
-        unseen: &[u16],
-        parameters: &mut Parameters<'_>,
-    ) -> Option<DistinctRows> {
-        let is_match = match self {
-            Self::Authors(..) => is_marked(marks, parameters),
-            Self::Tags(tags, _) if tags.len() == 1 => "true".to_owned(),
-            Self::Kinds(_) => "true".to_owned(),
-            _ => return None,
-        };
-
-        let (paths, condition) = self.paths(parameters)?;
-        let unseen = parameters.kinds(unseen.iter().copied());
-        Some(DistinctRows {
-            paths: format!("SELECT * FROM ({paths}) p WHERE p.kind <> ALL ({unseen})"),
-            of_path: self.rows_with(&format!(", {is_match} AS is_match"), condition, range, parameters),
-        })
-    }
-
     /// Builds a query for the rows `x` of the range that meet a condition, newest first. Its `ORDER BY`
     /// selects the index, because no two indexes have the same order (see `tables.sql`).
     fn rows(&self, condition: &str, range: Range, parameters: &mut Parameters<'_>) -> String {
@@ -343,8 +175,8 @@ impl IndexScan {
             _ => ("x.time", ""),
         };
         let table = self.table();
-        let from = parameters.bigint(range.from.0);
-        let id_order = parameters.bigint(range.from.1);
+        let from = parameters.bigint(range.from.time);
+        let id_order = parameters.bigint(range.from.id_order);
         let since = parameters.bigint(range.since);
 
         format!(
@@ -354,64 +186,7 @@ impl IndexScan {
         )
     }
 
-    /// Builds a *feed scan*, which reads the newest events of each kind (or of all kinds at once), whoever wrote them,
-    /// and keeps those of the wanted authors. It gives up once seeking to every author would be faster. Returns `None`
-    /// unless the scan is by author and would take two passes.
-    ///
-    /// The query returns a row for each kind. Its three arrays have the `time`, `id_order` and `seq` of the events that
-    /// were found. Its last two columns have the sort key at which the scan gave up, or null if it did not.
-    pub(crate) fn feed(&self, range: Range, limit: usize, parameters: &mut Parameters<'_>) -> Option<String> {
-        let Self::Authors(authors, kinds) = self else {
-            return None;
-        };
-        if self.needs_one_pass(limit) {
-            return None;
-        }
-
-        // The scan reads up to `most` rows of a kind, but only if `enough` rows of the sample are by wanted authors. At
-        // that rate, `most` rows yield half of the limit. Otherwise it gives up after the sample.
-        let most = authors.len().saturating_mul(FEED_ROWS).min(MAX_FEED_ROWS);
-        let enough = limit.saturating_mul(SAMPLE).div_ceil(2 * most);
-        let [limit, most, enough] = [limit, most, enough].map(|number| parameters.size(number));
-
-        // `all` is the scan over all authors. `p.done + 1` is the index of the next kind, as SQL arrays count from 1.
-        let all = kinds.clone().map_or(Self::Time, Self::Kinds);
-        let condition = match kinds {
-            Some(kinds) => format!(
-                "x.kind = ({})[p.done + 1] AND x.time >= p.since",
-                parameters.kinds(kinds.iter().copied())
-            ),
-            None => "true".to_owned(),
-        };
-        let paths = parameters.size(all.count_paths());
-        let since = parameters.bigint(range.since);
-        let rows = all.rows_with(", x.author", &condition, range, parameters);
-
-        // Finds the row at which the scan stopped, if it found fewer than the limit.
-        let last = all.rows(&format!("{condition} AND f.found < {limit}"), range, parameters);
-        let authors = parameters.bigints(authors.clone());
-        // `width_bucket` is a binary search. Building a hash table of the authors would take longer than most scans.
-        let is_picked = format!("(author = ({authors})[width_bucket(author, {authors})]) IS TRUE");
-
-        // `picked` recurses once per kind, and `done` counts the finished kinds. `sample.most` is the number of rows to
-        // read, `f` has the wanted rows among them, and `e` is the row at which the scan gave up. `since` rises to the
-        // time at which a kind has reached the limit or given up, so later kinds are read no further back.
-        Some(format!(
-            "WITH RECURSIVE picked (done, since, times, id_orders, seqs, time, id_order) AS (\
-             SELECT 0, {since}, NULL::bigint[], NULL::bigint[], NULL::bigint[], NULL::bigint, NULL::bigint UNION ALL \
-             SELECT p.done + 1, CASE WHEN f.found = {limit} THEN f.oldest ELSE coalesce(e.time, p.since) END, \
-             f.times, f.id_orders, f.seqs, e.time, e.id_order FROM picked p CROSS JOIN LATERAL (\
-             SELECT CASE WHEN count(*) = {enough} THEN {most} ELSE {SAMPLE} END AS most FROM (\
-             SELECT FROM ({rows} LIMIT {SAMPLE}) s WHERE {is_picked} LIMIT {enough}) s) sample CROSS JOIN LATERAL (\
-             SELECT array_agg(time) AS times, array_agg(id_order) AS id_orders, array_agg(seq) AS seqs, \
-             count(*) AS found, min(time) AS oldest FROM (\
-             SELECT * FROM ({rows} LIMIT sample.most) s WHERE {is_picked} LIMIT {limit}) s) f \
-             LEFT JOIN LATERAL ({last} OFFSET sample.most - 1 LIMIT 1) e ON true WHERE p.done < {paths}) \
-             SELECT times, id_orders, seqs, time, id_order FROM picked WHERE done > 0"
-        ))
-    }
-
-    /// Returns `true` if the head cache, which keeps the newest rows of paths in memory, covers this index.
+    /// Returns `true` if the head cache covers this index.
     pub(crate) fn has_heads(&self) -> bool {
         matches!(
             self,
@@ -528,18 +303,11 @@ impl IndexScan {
 /// If `limit` paths have their newest row within the range, those rows alone fill the result, so a path whose newest
 /// row is older is dropped. Only distinct times count towards the limit, because an event may be on several paths.
 fn promising(paths: &str, range: Range, limit: &str, parameters: &mut Parameters<'_>) -> String {
-    let [from, since] = [range.from.0, range.since].map(|time| parameters.bigint(time));
+    let [from, since] = [range.from.time, range.since].map(|time| parameters.bigint(time));
     format!(
         "WITH known AS MATERIALIZED ({paths}) SELECT * FROM known WHERE newest >= greatest({since}, (\
          SELECT DISTINCT newest FROM known WHERE newest < {from} ORDER BY newest DESC OFFSET {limit} - 1 LIMIT 1))"
     )
-}
-
-/// The condition that a row `x` has the mark of one of the authors.
-///
-/// Each of `marks` is an author's key XOR (`#` in SQL) that author's mark.
-fn is_marked(marks: Vec<i64>, parameters: &mut Parameters<'_>) -> String {
-    format!("x.author # x.mark = ANY ({})", parameters.bigints(marks))
 }
 
 /// Stands in for the [paths](IndexScan::paths) of a scan through all events. A bare `SELECT` yields one row without
@@ -561,58 +329,10 @@ fn lists(
         None => format!("({REPLACEABLE}) k"),
     };
     let tags = parameters.bigints(tags.to_vec());
-    let (from, id_order) = range.from;
-    let bounds = [from, id_order, range.since].map(|bound| parameters.bigint(bound));
+    let bounds = [range.from.time, range.from.id_order, range.since].map(|bound| parameters.bigint(bound));
     let bounds = bounds.join(", ");
 
     format!(
         "SELECT w.* FROM {kinds} CROSS JOIN LATERAL {{schema}}.events_with_list(k.kind, {tags}, {bounds}, {most}) AS w (time, id_order, seq)"
     )
-}
-
-/// Builds the [index-only query](IndexScan::proofs) for a tag in lists. That index is unordered, so the query
-/// returns all rows at once. A row proves a match if it has a `pubkey`, because only such rows have the tag's full key.
-fn whole_list(tag: i64, kind: u16, Range { from, since }: Range, parameters: &mut Parameters<'_>) -> String {
-    let [tag, kind, from, id_order, since] =
-        [tag, kind.into(), from.0, from.1, since].map(|number| parameters.bigint(number));
-    format!(
-        "SELECT at AS time, id_order, seq, kind, pubkey IS NOT NULL AS is_match, pubkey, NULL::bytea AS id_rest, false AS ends_early \
-         FROM {{schema}}.events_with_entry({tag}, {kind}::int) \
-         WHERE kind = {kind} AND (at, id_order) <= ({from}, {id_order}) AND at >= {since}"
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use esker_events_api::Position;
-    use esker_nostr::EventId;
-
-    use super::Range;
-
-    #[test]
-    fn store_f08_a_range_begins_after_a_position() {
-        let at = |created_at, first, rest| {
-            let mut id = [rest; 32];
-            id[..8].copy_from_slice(&[first; 8]);
-            Position {
-                created_at,
-                id: EventId(id),
-            }
-        };
-        let from = |position| Range::after(Some(position), None, None).map(|range| range.from);
-        // Another event may share the first 64 bits of the id.
-        assert_eq!(from(at(7, 0xff, 0)), Some((7, i64::MIN)));
-        assert_eq!(from(at(7, 0xff, 0xff)), Some((6, i64::MAX)));
-        assert_eq!(from(at(7, 0, 0xff)), Some((7, i64::MAX - 1)));
-        assert_eq!(from(at(i64::MIN, 0xff, 0xff)), None, "nothing can follow");
-    }
-
-    #[test]
-    fn store_f01_a_range_keeps_within_its_times() {
-        let all = Range::after(None, None, None).expect("a range");
-        assert_eq!((all.from, all.since), ((i64::MAX, i64::MAX), i64::MIN));
-        let some = Range::after(None, Some(3), Some(5)).expect("a range");
-        assert_eq!((some.from, some.since), ((5, i64::MAX), 3));
-        assert!(Range::after(None, Some(6), Some(5)).is_none());
-    }
 }

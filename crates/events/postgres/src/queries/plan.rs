@@ -10,13 +10,10 @@
 //! | kinds | by kind |
 //! | nothing but times | by time |
 //!
-//! An *address* is the kind, author and `d` value of a replaceable or addressable event. Tags are indexed in two
-//! tables: `event_lists` has one row, a *list*, with all tags of a replaceable event, and `event_tags` has the tags of
-//! other events.
+//! Tags are indexed in two tables: `event_lists` has those of replaceable events, and `event_tags` all others.
 //!
-//! Indexes hold 64-bit keys instead of ids, authors, tags and addresses. The keys of tags and addresses are hashes,
-//! which the store's random `Secret` seeds. Different values may have the same key, so a scan yields only candidates,
-//! and each is compared with the filter (STORE-F06).
+//! Different values may have the same [lookup key](keys), so a scan yields only candidates, and each is compared with the
+//! filter (STORE-F06).
 
 use esker_events_api::{
     Address,

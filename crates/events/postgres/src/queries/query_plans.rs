@@ -11,7 +11,7 @@ use super::{
     plan::plans,
     texts::TEXTS,
 };
-use crate::{BY_INDEX, SCHEMA, parameters::Parameters};
+use crate::{BY_INDEX, SCHEMA, heads::SortKey, parameters::Parameters};
 
 /// 60,000 events by 300 authors, of whom one has written a third. Some are replaceable, and each has two tags.
 const EVENTS: &str = "
@@ -127,7 +127,13 @@ async fn check_scans(events: &str) {
             if let Some(merge) = scan.head_request(range, limit) {
                 let longest_text = merge.wants_every_event.then_some(100);
                 statements.push((
-                    of_paths(&merge.paths(), limit, (100, 0), longest_text, &mut parameters),
+                    of_paths(
+                        &merge.paths(),
+                        limit,
+                        SortKey::new(100, 0),
+                        longest_text,
+                        &mut parameters,
+                    ),
                     parameters,
                 ));
             }

@@ -1,11 +1,7 @@
 //! Chooses the connection that a query reads from, and tracks the time that is left to the query.
 //!
-//! A query runs in *rounds* of a few statements, and has one time budget for all rounds. A read replica may run a
-//! statement only if it has the primary's change log up to the needed *offset* (position). The single row of the table
-//! `event_log` has the newest offset.
-//!
-//! This process caches index rows, called *heads*, and keeps them current by following the log. The *generation* is a
-//! number that changes whenever they may be stale without an entry in the log, as after a crash of the server.
+//! A query has one time budget for all its rounds. A read replica may execute a statement only if it has the primary's
+//! change log up to the needed offset.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +14,7 @@ use crate::{
     log,
     parameters::Parameters,
     replicas::{LogEnd, Replica},
-    writing::Writer,
+    shared::SharedState,
 };
 
 /// The connection that a query reads from.
@@ -31,8 +27,7 @@ pub(crate) enum Source<'s> {
 
 /// The primary and its replicas, for one round of a query.
 pub(crate) struct PoolSource<'s> {
-    /// The store's shared state, which has the database and its replicas.
-    writer: &'s Writer,
+    shared: &'s SharedState,
     /// The time that is left to the query.
     left: &'s mut Duration,
     route: Route,
@@ -62,13 +57,13 @@ const SERVER_MICROS: &str = "(date_part('epoch', clock_timestamp() - now()) * 1e
 
 impl<'s> Source<'s> {
     /// Creates a source that reads from the pools, and subtracts each statement's time from `left`.
-    pub(crate) fn pool(writer: &'s Writer, left: &'s mut Duration) -> Self {
-        let route = if writer.replicas.any() && !writer.database.is_standby() {
+    pub(crate) fn pool(shared: &'s SharedState, left: &'s mut Duration) -> Self {
+        let route = if shared.replicas.any() && !shared.database.is_standby() {
             Route::Undecided
         } else {
             Route::Primary
         };
-        Self::Pool(PoolSource { writer, left, route })
+        Self::Pool(PoolSource { shared, left, route })
     }
 
     /// Returns the primary's generation and newest offset, if a replica may run the next statement. The
@@ -134,11 +129,11 @@ impl PoolSource<'_> {
         }
 
         // Ask the primary for its present state: the end of its log, and its generation.
-        let now = self.writer.route_requests.submit(RouteRequest).await?;
+        let now = self.shared.route_requests.submit(RouteRequest).await?;
 
         // A fail-over may lose commits that a replica still has. `has_new_timeline` is true until the new primary has
         // skipped their offsets, and no replica is used meanwhile. Otherwise the replicas take turns.
-        let replica = self.writer.replicas.next().filter(|_| !now.has_new_timeline);
+        let replica = self.shared.replicas.next().filter(|_| !now.has_new_timeline);
         self.route = replica.map_or(Route::Primary, |replica| {
             Route::Replica(replica, now.end, now.generation)
         });
@@ -151,16 +146,15 @@ impl PoolSource<'_> {
         if let Route::Replica(replica, end, _) = &self.route
             && let Some(rows) = Box::pin(replica.read(*end, *self.left, sql, parameters)).await
         {
-            self.writer.replicas.reads.increment();
+            self.shared.replicas.reads.increment();
             return rows;
         }
 
         self.route = Route::Primary;
-        let database = &self.writer.database;
+        let database = &self.shared.database;
         match &parameters.list()[..] {
             // A statement without parameters reads only the single row of `event_log`.
             [] => log::read_row(database, sql).await,
-            // `ByIndex` makes the server use an index, whatever the table's statistics say.
             parameters => {
                 database
                     .read_planned(Planner::ByIndex, *self.left, sql, parameters)

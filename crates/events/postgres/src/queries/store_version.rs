@@ -1,11 +1,7 @@
 //! Two requests that read the present state of the store from the primary server.
 //!
-//! `VersionRequest` tells whether the index rows that this process has cached (its *heads*) are still current.
+//! `VersionRequest` tells whether the cached heads are still current.
 //! `RouteRequest` tells whether a replica is recent enough to answer a query.
-//!
-//! The table `event_log` has one row, which describes the change log. An *offset* is a position in that log, and the
-//! *epoch* identifies the log. A *version* is the newest offset together with a *generation*: a number that changes
-//! whenever rows may have changed without an entry in the log, as after a crash.
 //!
 //! Concurrent requests share one statement: a `Batcher` collects them, and passes them to one `Call::run`. That
 //! statement starts after each of them was made, so none gets a stale answer.
@@ -30,7 +26,6 @@ impl Call for VersionRequest {
     }
 
     async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<Option<StoreVersion>>, Error> {
-        // `GENERATION` is a SQL expression, which is null until the table `event_era` has its row.
         let sql = format!("SELECT {GENERATION}, last_offset FROM {{schema}}.event_log");
         let rows = log::read_row(database, &sql).await?;
         let row = log::only_row(&rows)?;
@@ -73,9 +68,8 @@ impl Call for RouteRequest {
     }
 
     async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<PrimaryState>, Error> {
-        // `resumed_at` is the offset to which the log skipped after the last fail-over. `timeline()` is a number that
-        // changes with each fail-over and restore, and the column `timeline` is the value that the log has recorded.
-        // `IS TRUE` turns a null into `false`.
+        // `timeline()` changes with each fail-over and restore, and the column `timeline` is the value that the log has
+        // recorded. `IS TRUE` turns a null into `false`.
         let sql = format!(
             "SELECT epoch # tableoid::bigint, last_offset, resumed_at, {GENERATION}, \
              (timeline <> {{schema}}.timeline()) IS TRUE FROM {{schema}}.event_log"

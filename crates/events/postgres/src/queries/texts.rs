@@ -1,7 +1,4 @@
 //! Fetches the JSON of a query's candidates, from the event cache or else from the server.
-//!
-//! A *candidate* is an event whose key an index scan has found. Its *text* is its JSON, and its *offset* (`seq`) is its
-//! position in the change log.
 
 use std::collections::HashMap;
 
@@ -13,10 +10,10 @@ use esker_events_api::{
 };
 
 use super::Source;
-use crate::{parameters::Parameters, writing::Writer};
+use crate::{parameters::Parameters, shared::SharedState};
 
 /// Selects events by offset, but omits texts longer than `$2`. A running sum of the lengths would bound the
-/// answer exactly, but takes the server a third longer.
+/// result exactly, but takes the server a third longer.
 ///
 /// `Source::select` prepends `SELECT` and a column of its own, so `seq` is column 1. The length is column 2,
 /// `expires` 3, the text 4 and its checksum 5.
@@ -29,10 +26,8 @@ const SLACK: usize = 4;
 
 /// Fetches the texts of the keys in order, and may stop once it has `bytes`. An event that is damaged, or was
 /// removed meanwhile, is `None`.
-///
-/// `recent` is the event cache, and `damage` verifies checksums and records the failures.
 pub(super) async fn of(
-    Writer { recent, damage, .. }: &Writer,
+    SharedState { recent, damage, .. }: &SharedState,
     source: &mut Source<'_>,
     keys: &[Key],
     bytes: usize,

@@ -1,15 +1,7 @@
 //! Assigns the events of a batch to their rooms, and moves the stored replies that thereby get a room
-//! (STORE-A01 to A03). [`Assignment`] decides, and this file runs its look-ups.
+//! (STORE-A01 to A03). [`Assignment`] decides, and this file makes its look-ups.
 //!
-//! A *room* is a NIP-29 group. The store records an event's room as its *audience*, and an event without one is
-//! *public*. An event names its room itself, or inherits the room of a *target* (or parent): an event that it
-//! *answers* with a reply, a reaction, a zap or a report. A target may arrive after its answers, which must then move.
-//! The audience is part of an event's stored bytes, so a *move* removes the event and adds it again under a new offset
-//! (`seq`), which is its position in the change log.
-//!
-//! A `WriteTurn` is a transaction that holds the write lock, and its `batch` collects the changes to write. Setting
-//! `must_commit` makes it commit even without such changes. The indexes store tags and addresses as 64-bit *keys*:
-//! hashes that are keyed with the store's `secret`, and that may collide.
+//! The audience is part of an event's stored bytes, so a move removes the event and adds it again under a new offset.
 
 use std::{borrow::BorrowMut, collections::HashSet, sync::Arc};
 
@@ -22,7 +14,7 @@ use esker_events_api::{
 use esker_nostr::{Event, EventFields as _};
 use tokio_postgres::types::Type;
 
-use super::{WriteTurn, Writer, stored};
+use super::{SharedState, WriteTurn, stored};
 use crate::{
     audiences::{REMOVED, REMOVED_IN_PUBLIC, event_ids, rooms},
     parameters::Parameters,
@@ -37,7 +29,7 @@ const WITH_TAGS: &str = "SELECT found.seq, e.json, e.checksum FROM (SELECT DISTI
 
 const SWITCH_ON: &str = "UPDATE {schema}.event_log SET has_audiences = true";
 
-impl Writer {
+impl SharedState {
     /// Makes the store assign audiences, and moves the stored events in `lacking`, which have none yet, into their
     /// rooms.
     pub(crate) async fn assign(&self, lacking: &PendingMoves) -> Result<(), Error> {
@@ -47,10 +39,7 @@ impl Writer {
         turn.commit().await
     }
 
-    /// Merges the runs that have become short, because their events have moved into rooms.
-    ///
-    /// A *run* is a range of consecutive public events. The store keeps the sum of each run's ids, with which it
-    /// compares its events with those of another relay (NIP-77).
+    /// Merges the [spans](sums) that have become short, because their events have moved into rooms.
     pub(crate) async fn join_sums(&self) -> Result<(), Error> {
         let mut turn = self.turn().await?;
         crate::sums::join(&mut turn.transaction).await?;
@@ -66,7 +55,7 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
             self.transaction.borrow_mut().query(SWITCH_ON, &[]).await?;
             self.has_audiences = true;
             self.must_commit = true;
-            self.writer.note_audiences(true);
+            self.shared.note_audiences(true);
         }
         Ok(())
     }
@@ -81,7 +70,6 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
         lacking: &PendingMoves,
     ) -> Result<(Vec<Arc<Event>>, Vec<Arc<Event>>), Error> {
         let mut assignment = Assignment::new(events, lacking);
-        // Look up the events that the new events answer.
         let targets = assignment.targets();
         let found: Vec<_> = self
             .named(&targets)
@@ -111,21 +99,20 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
         }
         assignment.add_targets(&found, removed);
 
-        // Read the stored events that the caller wants moved.
         let ids = lacking.ids().to_vec();
         let addresses = Vec::new();
         assignment.plan_moves(self.named(&Targets { ids, addresses }).await?);
 
-        // Each pass follows the stored replies one level deeper. `tags` are the tags by which answers name the events
+        // Each pass follows the stored replies one level deeper. `tags` are the tags by which children name the events
         // that have just got a room.
-        while let tags @ [_, ..] = &assignment.next_answer_tags()[..] {
+        while let tags @ [_, ..] = &assignment.next_child_tags()[..] {
             let keys: Vec<_> = tags
                 .iter()
-                .map(|(name, value)| self.writer.secret.tag(*name, value))
+                .map(|(name, value)| self.shared.secret.tag(*name, value))
                 .collect();
             let since: Vec<_> = tags
                 .iter()
-                .map(|(name, _)| Assignment::answers_since(*name))
+                .map(|(name, _)| Assignment::children_since(*name))
                 .collect();
             let parameters = [(&keys as _, Type::INT8_ARRAY), (&since as _, Type::INT8_ARRAY)];
             let rows = self
@@ -133,10 +120,9 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
                 .borrow_mut()
                 .query(WITH_TAGS, &parameters)
                 .await?;
-            assignment.plan_moves(stored::events(&rows, &self.writer.damage)?);
+            assignment.plan_moves(stored::events(&rows, &self.shared.damage)?);
         }
 
-        // Carry out the moves.
         let (moved, events) = assignment.finish();
         let apply = |Moved { offset, from, to, .. }| {
             self.batch.remove(offset, from, Reason::Erased);
@@ -157,7 +143,7 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
         let ids = parameters.bigints(ids.iter().map(|id| id_order(*id)).collect());
         let addresses = addresses
             .iter()
-            .map(|address| self.writer.secret.address(address));
+            .map(|address| self.shared.secret.address(address));
         let addresses = parameters.bigints(addresses.collect());
         let sql = format!(
             "SELECT seq, json, checksum FROM unnest({ids}) p (value) CROSS JOIN LATERAL {WITH_ID} x \
@@ -169,6 +155,6 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
             .borrow_mut()
             .query(&sql, &parameters.list())
             .await?;
-        stored::events(&rows, &self.writer.damage)
+        stored::events(&rows, &self.shared.damage)
     }
 }

@@ -1,8 +1,7 @@
 //! A write turn that a caller keeps open over several method calls (STORE-T01).
 //!
-//! A *turn* (`WriteTurn`) is a transaction that holds the store's write lock. Here the caller owns the transaction, so
-//! that the job queues can write in it too. The caller lends it to each method as a `Lent`, a borrow with its type
-//! erased, which `lent` downcasts. At the end, the caller commits the transaction, and then calls `committed`.
+//! The caller owns the transaction of the [`WriteTurn`], so that the job queues can write in it too. It [lends](Lent) the
+//! transaction to each method. At the end, the caller commits the transaction, and then calls `committed`.
 //!
 //! A turn collects its changes in memory, as a *batch*. A method that changes events *resumes* the turn by attaching
 //! the lent transaction. It then *pauses* the turn by writing the batch and detaching the transaction again.
@@ -17,7 +16,7 @@ use esker_events_api::{
 use esker_nostr::{Event, EventId, Filter};
 use tokio_postgres::types::Type;
 
-use super::{WriteTurn, Writer};
+use super::{SharedState, WriteTurn};
 use crate::{
     log::{REMOVE_STATE, SAVE_STATE},
     queries::QueryExecutor,
@@ -28,13 +27,12 @@ use crate::{
 struct PausedTurn<'w>(Option<WriteTurn<'w, ()>>);
 
 /// Takes the write lock, and returns the turn and its transaction separately.
-pub(crate) async fn begin(writer: &Writer) -> Result<Begun<'_>, Error> {
-    if writer.database.is_closed() {
+pub(crate) async fn begin(shared: &SharedState) -> Result<Begun<'_>, Error> {
+    if shared.database.is_closed() {
         return Err(Error::Closed);
     }
 
-    // `with` puts its argument in place of the turn's transaction, and returns the turn and the replaced value.
-    let (turn, held) = writer.turn().await.map_err(error)?.with(());
+    let (turn, held) = shared.turn().await.map_err(error)?.swap_transaction(());
     Ok((Box::new(PausedTurn(Some(turn))), Box::new(held)))
 }
 
@@ -46,19 +44,17 @@ impl<'w> PausedTurn<'w> {
             .0
             .take()
             .ok_or_else(|| Error::Engine("the turn has ended".into()))?;
-        Ok(turn.with(lent(held)?).0)
+        Ok(turn.swap_transaction(lent(held)?).0)
     }
 
     /// Writes the batch, so that the next call sees it. Then detaches the transaction, and puts the turn back.
     async fn pause(&mut self, mut turn: WriteTurn<'w, &mut HeldTransaction>) -> Result<(), DatabaseError> {
         if let Some((sql, parameters)) = turn.batch.statement() {
             let rows = turn.transaction.query(&sql, &parameters.list()).await?;
-            // The store keeps sums of ids over runs of events, for reconciliations (NIP-77). The statement returns the
-            // runs that have become too large, which a later write splits.
-            turn.writer.note_large_runs(&rows);
+            turn.shared.note_large_spans(&rows);
         }
         turn.next_batch();
-        self.0 = Some(turn.with(()).0);
+        self.0 = Some(turn.swap_transaction(()).0);
         Ok(())
     }
 }
@@ -83,7 +79,7 @@ impl EngineTurn for PausedTurn<'_> {
 
             // `None` makes the query find expired events too.
             let mut executor =
-                QueryExecutor::new(turn.writer, Progress::new([Filter::default().ids(ids)]), None);
+                QueryExecutor::new(turn.shared, Progress::new([Filter::default().ids(ids)]), None);
 
             let mut removed = 0;
             let mut has_more = true;

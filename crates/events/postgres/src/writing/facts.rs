@@ -1,30 +1,21 @@
-//! Fetches the *facts* for a batch of incoming events: the stored events that decide whether they are admitted. These
-//! are duplicates, other versions, deletion requests and their targets. This usually takes one round trip (see
-//! `esker_events_api::facts`).
+//! Fetches the [facts](esker_events_api::facts) for a batch of incoming events. This usually takes one round trip.
 //!
-//! The look-ups use 64-bit *keys*, which different values may share. `id_order` and `keys::author` derive a key from
-//! the first bits of an id or a public key. `Secret` computes the other keys, as hashes under the store's random
-//! secret, so that nobody can construct collisions. An *address* identifies all versions of a replaceable event. An
-//! event's *owner* may delete it: that is its author, or the recipient of a gift wrap. `seq` is an event's offset in
-//! the change log.
-//!
-//! A *request* is a deletion request (NIP-09) or a request to vanish (NIP-62). `event_requests` has an *index row* for
-//! each *target* of a request: the key of an id or an address, or `EVERYTHING` for a request to vanish. A request to
-//! vanish is *honoured* if it names this relay or all relays.
+//! `event_requests` has an index row for each target of a request: the [lookup key](keys) of an id or an address, or
+//! [`EVERYTHING`] for a request to vanish.
 
 use std::sync::Arc;
 
 use esker_db_postgres::{Error, HeldTransaction, Parameter};
 use esker_events_api::{
     Address, FactsRequest,
-    facts::Unreadable,
+    facts::UnreadableRequest,
     keys::{self, Secret, id_order},
     vanish,
 };
 use esker_nostr::{Event, EventFields, kind};
 use tokio_postgres::{Row, types::Type};
 
-use super::{Writer, stored};
+use super::{SharedState, stored};
 use crate::rows::{AT_ADDRESS, EVERYTHING, WITH_ID};
 
 /// How many deletion requests are read for an author and a target, newest first. The newest decides, and the
@@ -43,13 +34,13 @@ pub(crate) struct FactsQuery {
 }
 
 impl FactsQuery {
-    pub(crate) fn new(events: &[Arc<Event>], writer: &Writer) -> Self {
-        let secret = writer.secret;
+    pub(crate) fn new(events: &[Arc<Event>], shared: &SharedState) -> Self {
+        let secret = shared.secret;
         let FactsRequest { ids, addresses, .. } = FactsRequest::of(events);
 
         // With revocable deletions, a request can itself be deleted. The batch may thus delete the newest requests, at
         // most one for each id that it names. Older requests then decide, so more of them are read.
-        let requests = if writer.options.revocable_deletions {
+        let requests = if shared.options.revocable_deletions {
             REQUESTS + ids.len()
         } else {
             REQUESTS
@@ -86,34 +77,42 @@ impl FactsQuery {
     }
 }
 
-/// Returns the stored events that a [`FactsQuery`] finds, with their `seq`. `answer` has the query's rows if the caller
-/// has run it already.
-///
-/// The second list has the requests that are known only by their index rows, and that still keep events out. These are
-/// damaged requests, and requests to vanish that were honoured when the store had another relay URL.
+/// The result of a [`FactsQuery`].
+pub(crate) struct FetchedFacts {
+    /// The stored events, with their `seq`.
+    pub(crate) stored: Vec<(i64, Arc<Event>)>,
+    /// The requests that are known only by their index rows, and that still keep events out. These are damaged requests,
+    /// and requests to vanish that were honoured when the store had another relay URL.
+    pub(crate) unreadable: Vec<UnreadableRequest>,
+}
+
+/// Executes the [`FactsQuery`] for some events, unless the caller has its rows already.
 pub(crate) async fn fetch(
     transaction: &mut HeldTransaction,
     events: &[Arc<Event>],
-    writer: &Writer,
-    answer: Option<Vec<Row>>,
-) -> Result<(Vec<(i64, Arc<Event>)>, Vec<Unreadable>), Error> {
-    let options = &writer.options;
-    let secret = writer.secret;
-    let rows = if let Some(rows) = answer {
+    shared: &SharedState,
+    prefetched: Option<Vec<Row>>,
+) -> Result<FetchedFacts, Error> {
+    let options = &shared.options;
+    let secret = shared.secret;
+    let rows = if let Some(rows) = prefetched {
         rows
     } else {
-        let query = FactsQuery::new(events, writer);
+        let query = FactsQuery::new(events, shared);
         transaction.query(query.sql(), &query.parameters()).await?
     };
-    // This leaves out the damaged events, and records them in `writer.damage`.
-    let stored = stored::events(&rows, &writer.damage)?;
+    // This leaves out the damaged events, and records them in `shared.damage`.
+    let stored = stored::events(&rows, &shared.damage)?;
 
     let relay_urls = &options.relay_urls;
     let names_other_url = |event: &Event| event.kind() == kind::VANISH && !vanish::honours(event, relay_urls);
 
     // Usually every row is intact, and no request names another URL.
     if stored.len() == rows.len() && !stored.iter().any(|(_, event)| names_other_url(event)) {
-        return Ok((stored, Vec::new()));
+        return Ok(FetchedFacts {
+            stored,
+            unreadable: Vec::new(),
+        });
     }
 
     // Damaged requests and those for another URL must still block events, so read their index rows. `seqs` keeps the
@@ -127,13 +126,17 @@ pub(crate) async fn fetch(
 
     let owners: Vec<i64> = events.iter().map(|event| keys::author(event.owner())).collect();
     let parameters = [(&owners as _, Type::INT8_ARRAY), (&seqs as _, Type::INT8_ARRAY)];
-    // The columns are the author, the target and the time. A target of `None` is a request to vanish.
-    let request = |row: &Row| {
-        let target = Some(row.get(1)).filter(|target| *target != EVERYTHING);
-        Unreadable::new(secret, row.get(0), target, row.get(2))
+    let request = |row: &Row| UnreadableRequest {
+        secret,
+        author: row.get(0),
+        target: Some(row.get(1)).filter(|target| *target != EVERYTHING),
+        time: row.get(2),
     };
     let unreadable = transaction.query(UNREADABLE, &parameters).await?;
-    Ok((stored, unreadable.iter().map(request).collect()))
+    Ok(FetchedFacts {
+        stored,
+        unreadable: unreadable.iter().map(request).collect(),
+    })
 }
 
 /// Returns the keys of the author and the target of each request that could keep one of the events out: a request by

@@ -1,15 +1,7 @@
 //! Inserts events. Calls that are made at the same time share a transaction.
 //!
-//! A *turn* (`WriteTurn`) is a transaction that holds the write lock. It reads the *facts*: the stored events that
-//! decide whether the new ones are admitted, such as duplicates and deletion requests. It then decides in memory,
-//! collects the changes in its `batch`, and writes them when it commits.
-//!
-//! An *audience* is the room (NIP-29 group) to which the store assigns an event. A store begins to assign audiences
-//! (`has_audiences`) at the latest when it gets an event that carries one. A *request* is an event that removes others:
-//! a deletion request (NIP-09), or a request to *vanish* (NIP-62), which removes its author's events.
-//!
-//! `repeat_if_slow` repeats a write with longer time limits (`mode`) if the server has ended it for being slow. An
-//! error `is_of_one_call` if a single bad value may have caused it, such as a violated constraint.
+//! A [`WriteTurn`] reads the [facts], decides in memory, collects the changes in its batch, and writes them when it
+//! commits. A store begins to assign audiences at the latest when it gets an event that carries one.
 
 use std::{
     borrow::{BorrowMut, Cow},
@@ -25,22 +17,22 @@ use esker_events_api::{
 use esker_nostr::Event;
 
 use super::{
-    WriteTurn, Writer,
-    facts::{self, FactsQuery},
+    SharedState, WriteTurn,
+    facts::{self, FactsQuery, FetchedFacts},
 };
 use crate::sums;
 
 /// The events of one call. The database's batcher combines concurrent calls.
 pub(crate) struct Insert {
-    pub(crate) writer: Arc<Writer>,
+    pub(crate) shared: Arc<SharedState>,
     pub(crate) events: Vec<Arc<Event>>,
 }
 
 /// An event's weight is 1, plus its JSON's length divided by this, so that batches of large events stay small.
 const BYTES_PER_WEIGHT: usize = 8 << 10;
 
-/// Each insert adds its id to the stored sum of a *run*, a range of events by time (`sums.rs`). Most new events belong
-/// to the newest run. From this many events on, a round trip to find that run is cheaper than a search for each event.
+/// Each insert adds its id to the stored sum of a [span](sums). Most new events belong to the newest span. From this many
+/// events on, a round trip to find that span is cheaper than a search for each event.
 const LARGE_BATCH: usize = 32;
 
 impl Call for Insert {
@@ -60,7 +52,7 @@ impl Call for Insert {
     }
 
     async fn run(_: &Database, calls: &[&Self]) -> Result<Vec<Vec<Outcome>>, Error> {
-        let Some(Self { writer, .. }) = calls.first() else {
+        let Some(Self { shared, .. }) = calls.first() else {
             return Ok(Vec::new());
         };
 
@@ -69,8 +61,8 @@ impl Call for Insert {
             .flat_map(|call| call.events.iter().cloned())
             .collect();
 
-        let mut outcomes = writer
-            .repeat_if_slow(|mode| writer.insert(&events, mode))
+        let mut outcomes = shared
+            .repeat_if_slow(|mode| shared.insert(&events, mode))
             .await?
             .into_iter();
         let of_call = |call: &&Self| outcomes.by_ref().take(call.events.len()).collect();
@@ -78,7 +70,7 @@ impl Call for Insert {
     }
 }
 
-impl Writer {
+impl SharedState {
     /// Inserts a batch in one transaction (STORE-W08). The decisions are made in memory, so a refused event
     /// leaves nothing to undo. If the database refuses a value, the batch is repeated with a savepoint for
     /// each event.
@@ -144,10 +136,10 @@ impl Writer {
 impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
     /// Decides about the events, and adds their changes to the batch.
     pub(super) async fn insert(&mut self, events: &[Arc<Event>]) -> Result<Vec<Outcome>, Error> {
-        let options = &self.writer.options;
+        let options = &self.shared.options;
         let now = options.clock.now();
         if events.len() >= LARGE_BATCH {
-            self.batch.newest_run = sums::newest_run(self.transaction.borrow_mut()).await?;
+            self.batch.newest_span = sums::newest_span(self.transaction.borrow_mut()).await?;
         }
 
         if Assignment::is_needed(events) {
@@ -162,15 +154,14 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
         };
         let events = &*events;
 
-        // `first_facts` has the rows of the facts if the turn has read them in the round trip that took the lock.
-        // Assigning audiences changes neither the tables nor the events' index keys, so those rows still hold.
-        // `unreadable` has the stored requests that count only by their index rows, such as those with damaged JSON.
-        let answer = self.first_facts.take();
-        let (stored, unreadable) =
-            facts::fetch(self.transaction.borrow_mut(), events, self.writer, answer).await?;
-        // The batch needs a stored event's `seq`, its offset in the change log, in case that event is removed below.
+        // Assigning audiences changes neither the tables nor the events' index keys, so the rows that were read with
+        // the lock still hold.
+        let prefetched = self.first_facts.take();
+        let FetchedFacts { stored, unreadable } =
+            facts::fetch(self.transaction.borrow_mut(), events, self.shared, prefetched).await?;
+        // The batch needs a stored event's `seq` in case that event is removed below.
         for (seq, event) in &stored {
-            self.batch.know(*seq, event);
+            self.batch.note_stored(*seq, event);
         }
         let stored = stored.into_iter().map(|(_, event)| event);
         let mut facts = BatchFacts::new(stored.chain(moved), options).with_unreadable(unreadable);
@@ -178,7 +169,7 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
         let mut outcomes = Vec::with_capacity(events.len());
         for event in events {
             let (decision, removed) = facts.decide(event, now);
-            if let Some(old) = self.writer.version_rules.kept(event, &decision, &removed) {
+            if let Some(old) = self.shared.version_rules.kept(event, &decision, &removed) {
                 Box::pin(self.put_version(old)).await?;
             }
             outcomes.push(match decision {
@@ -192,8 +183,6 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
                         self.batch.remove_known(removed, *reason);
                     }
 
-                    // `vanish` acts only on a request to vanish. `withdraw` deletes the targets of any request from the
-                    // quarantine, which keeps removed events that could otherwise be restored.
                     self.vanish(&effects).await?;
                     self.batch.withdraw(event, &effects);
                     self.batch.add(Arc::clone(event));

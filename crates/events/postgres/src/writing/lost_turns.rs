@@ -1,14 +1,13 @@
 //! Distinguishes a write turn whose connection has gone silent from one that is only slow (STORE-W18).
 //!
-//! A *turn* is the transaction of one write, and this process runs one at a time. A turn on a silent connection
-//! therefore stops all its writes until a timeout, although other connections may work.
+//! This process has one write turn at a time. A turn on a silent connection therefore stops all its writes until a
+//! timeout, although other connections may work.
 //!
 //! Time alone does not reveal that, because a turn may also wait for another writer, or for its caller. So each turn
 //! marks its transaction with an advisory lock. A turn is lost if it makes no progress, and the server has no
 //! transaction with the mark.
 //!
-//! `Writer::known_offset` is the mutex that a turn holds while it runs. A *delivery*, which passes committed changes to
-//! the store's observers, holds it too.
+//! A turn holds the mutex of the known offset, and so does a delivery of committed changes to the observers.
 
 use std::{
     hash::{BuildHasher as _, RandomState},
@@ -20,7 +19,7 @@ use esker_db_postgres::{Error, Outcome, patience};
 use tokio::sync::MutexGuard;
 use tokio_postgres::types::Type;
 
-use super::Writer;
+use super::SharedState;
 use crate::BY_INDEX;
 
 /// Finds the advisory locks with the key `$1`. `pg_locks` shows the key's high half as `classid`, and its low half as
@@ -49,30 +48,30 @@ impl TurnWatch {
     }
 }
 
-impl Writer {
+impl SharedState {
     /// Waits for this process's other turns and deliveries, and returns the newest delivered offset.
     pub(crate) async fn lock_known_offset(&self) -> MutexGuard<'_, i64> {
-        let known_offset = self.known_offset.lock().await;
+        let known_offset = self.writes.known_offset.lock().await;
         self.note_progress();
         known_offset
     }
 
     pub(crate) fn note_progress(&self) {
-        let last_progress = self.watch.last_progress.lock();
+        let last_progress = self.writes.watch.last_progress.lock();
         *last_progress.unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
     /// Fails if this process's writes wait for a turn or a delivery that the server is not working on.
     pub(crate) async fn check_turn(&self) -> Result<(), Error> {
-        // The time after which a server that should answer at once counts as silent.
         let limit = patience(&self.database);
         let is_stalled = || {
             let last_progress = *self
+                .writes
                 .watch
                 .last_progress
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner);
-            last_progress.elapsed() >= limit && self.known_offset.try_lock().is_err()
+            last_progress.elapsed() >= limit && self.writes.known_offset.try_lock().is_err()
         };
         if !is_stalled() {
             return Ok(());
@@ -80,7 +79,7 @@ impl Writer {
 
         let marked = self
             .database
-            .read(FIND_MARK, &[(&self.watch.mark, Type::INT8)])
+            .read(FIND_MARK, &[(&self.writes.watch.mark, Type::INT8)])
             .await?;
         // The turn may have ended while the server looked for it.
         if marked.is_empty() && is_stalled() {

@@ -1,16 +1,6 @@
 //! Moves events into the quarantine and out of it (STORE-Q01, Q02).
 //!
-//! The *quarantine* is a table of events that no query returns, and that can be restored. A *case* is the number under
-//! which the events of one ban or removal are kept. A row's `cursor` is an increasing number that orders the events of
-//! a case. `quarantine::takes` is false for deletion requests and requests to vanish, which must stay in the store.
-//!
-//! Each move is one `WriteTurn`, a transaction that holds the store's write lock. So a moved event is never in both the
-//! store and the quarantine, or in neither. A turn commits only if its `batch` has changes to the stored events, or if
-//! `must_commit` is set.
-//!
-//! `repeat_if_slow` runs a write with a short time limit, and once more with a longer one if the server has rolled the
-//! write back for being slow. The `mode` that it passes selects the limit. `turn_with(mode, None)` begins the turn, and
-//! the `None` means that it prefetches nothing for an insert.
+//! Each move is one [`WriteTurn`], so a moved event is never in both the store and the quarantine, or in neither.
 
 use std::{borrow::BorrowMut, slice, sync::Arc};
 
@@ -24,7 +14,7 @@ use esker_events_api::{
 use esker_nostr::{Event, EventFields, EventId, Filter};
 use tokio_postgres::{Row, types::Type};
 
-use super::{WriteTurn, Writer, removals::SLICE, stored};
+use super::{SharedState, WriteTurn, removals::SLICE, stored};
 use crate::queries::{QueryExecutor, Source};
 
 /// Deletes the events with these ids from the quarantine, and returns them in the order in which they were added.
@@ -47,7 +37,7 @@ pub(crate) fn of_row(row: &Row) -> Held {
     Held::new(row.get(0), EventId(id), Bytes::copy_from_slice(row.get(2)))
 }
 
-impl Writer {
+impl SharedState {
     /// Moves stored events into a case, and returns their number.
     pub(crate) async fn hold(&self, case: i64, ids: Vec<EventId>) -> Result<u64, Error> {
         let filter = Filter::default().ids(ids);
@@ -60,8 +50,7 @@ impl Writer {
         let mut executor = QueryExecutor::new(self, Progress::new([filter]), None);
         let mut turn = self.turn_with(mode, None).await?;
 
-        // Read the matches within the turn, in rounds of at most `SLICE`, and remove each from the store. `seq` is an
-        // event's sequence number, and `Reason::Erased` is the same reason as for a direct deletion.
+        // Read the matches within the turn, in rounds of at most `SLICE`, and remove each from the store.
         let mut events = Vec::new();
         loop {
             let round = executor
@@ -151,8 +140,7 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
 
     /// Inserts events into a case. One that is in the quarantine already moves to the end of this case.
     async fn put(&mut self, case: i64, events: &[Arc<Event>]) -> Result<(), Error> {
-        // `PUT` takes one array for each column. Only replaceable and addressable events have an address, which is
-        // stored as a hash. The owner is the key that may delete the event.
+        // Only replaceable and addressable events have an address, which is stored as a hash.
         let events = || events.iter().filter(|event| quarantine::takes(&***event));
         let address = |event: &Event| Address::of(event).map(|address| address_key(&address).to_vec());
         let times: Vec<i64> = events().map(|event| event.created_at()).collect();

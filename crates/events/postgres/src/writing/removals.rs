@@ -1,12 +1,7 @@
 //! Removes events: those that filters match, those that have expired, and those of an author who has sent a request to
 //! vanish (NIP-62).
 //!
-//! A *turn* (`WriteTurn`) is a transaction that holds the write lock, and its `batch` collects the changes to write.
-//! A `QueryExecutor` reads the matches of some filters in *rounds* of limited size. It gets `None` as its expiry time
-//! here, so that it finds expired events too.
-//!
-//! The *change log* lists the accepted and the removed events in commit order, each at an *offset* (`seq`). It
-//! *forgets* a removal after a retention period. An event's *owner* is its author, or the recipient of a gift wrap.
+//! A [`QueryExecutor`] gets `None` as its expiry time here, so that it finds expired events too.
 
 use std::borrow::BorrowMut;
 
@@ -15,7 +10,7 @@ use esker_events_api::{Filters, Progress, Query, Reason, admission::Effects};
 use esker_nostr::{Filter, PublicKey, TagCondition, kind};
 use tokio_postgres::types::Type;
 
-use super::{WriteTurn, Writer, batch::EPHEMERAL_KEPT, stored};
+use super::{SharedState, WriteTurn, batch::EPHEMERAL_KEPT, stored};
 use crate::queries::{QueryExecutor, RoundLimits, Source};
 
 /// The most that one transaction removes, so that other writes can run in between.
@@ -41,7 +36,7 @@ const FORGET_REMOVALS: &str = "
 /// Deletes the ephemeral events from before `$1`. Their table only passes them to other relays on the same database.
 const FORGET_EPHEMERAL: &str = "DELETE FROM {schema}.ephemeral_events WHERE time < $1";
 
-impl Writer {
+impl SharedState {
     /// Removes the events that the filters match, and returns their number (STORE-D08).
     pub(crate) async fn delete(&self, filters: Filters) -> Result<u64, Error> {
         let mut progress = Progress::new(filters);
@@ -78,7 +73,6 @@ impl Writer {
                 .query(EXPIRED, &[(&now, Type::INT8), (&slice, Type::INT8)])
                 .await?;
 
-            // An event with a wrong checksum is skipped and recorded in `damage`. It stays until it is moved out.
             let intact = stored::events(&expired, &self.damage)?;
             let count = intact.len() as u64;
             for (seq, event) in intact {
@@ -121,8 +115,6 @@ impl Writer {
 impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
     /// Removes all events that a vanish request removes (STORE-D07): the author's own, except gift wraps to
     /// others, and the gift wraps to the author (STORE-W06).
-    ///
-    /// `effects` describes what a new event causes. `vanished` is set for a vanish request, to its author and time.
     pub(super) async fn vanish(&mut self, effects: &Effects) -> Result<(), Error> {
         let Some((author, until)) = effects.vanished else {
             return Ok(());
@@ -143,7 +135,7 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
             ..Filter::default()
         };
 
-        let mut executor = QueryExecutor::new(self.writer, Progress::new([own, wraps]), None);
+        let mut executor = QueryExecutor::new(self.shared, Progress::new([own, wraps]), None);
         loop {
             // The test spares the gift wraps that belong to other recipients. `.1` says whether more events match.
             let next = self.remove_next(&mut executor, Reason::Vanished, |owner| owner == author);

@@ -9,9 +9,9 @@ use std::time::Instant;
 
 use esker_db_postgres::{Error, TransactionMode, was_too_slow};
 
-use super::Writer;
+use super::SharedState;
 
-impl Writer {
+impl SharedState {
     /// Runs a write, and once more if the server has rolled it back for being slow.
     pub(super) async fn repeat_if_slow<T, F>(&self, write: impl Fn(TransactionMode) -> F) -> Result<T, Error>
     where

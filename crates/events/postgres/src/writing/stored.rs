@@ -1,7 +1,4 @@
 //! Parses rows of stored events, and skips those whose checksum is wrong.
-//!
-//! `seq` is an event's offset in the change log. `Damage::passes` verifies a checksum, and records the event as damaged
-//! if it fails.
 
 use std::sync::Arc;
 

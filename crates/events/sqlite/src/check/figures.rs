@@ -9,8 +9,7 @@ impl SqliteStore {
     /// Compares the statistics with the events in one snapshot. Later writes change both equally, so a repair can
     /// add the differences in a separate transaction.
     pub(super) async fn check_figures(&self, repair: bool, report: Reporter<'_>) -> Result<(), Error> {
-        // The first argument of `read_or_write` chooses a snapshot (`false`) or a write transaction (`true`).
-        let differences = self.read_or_write(false, differences).await?;
+        let differences = self.read_snapshot(differences).await?;
         for text in differences.problems() {
             found(report, Part::Figures, text, repair);
         }
@@ -25,8 +24,7 @@ impl SqliteStore {
 
 /// Counts the events of each kind, and subtracts the stored statistics.
 fn differences(sql: &Connection) -> Result<KindChanges, DatabaseError> {
-    // Each statement yields a kind, and the amounts to add to its events, its bytes and its events in rooms (NIP-29
-    // groups).
+    // Each statement yields a kind, and the amounts to add to its events, its bytes and its events in rooms.
     let mut kinds = KindChanges::default();
     for statement in [
         "SELECT kind, 1, length(json), 0 FROM esker_events",

@@ -1,21 +1,11 @@
 //! The SQLite side of the integrity check that compares the index tables with the events.
 //!
-//! `esker_events_api::check` drives that comparison through the trait `Tables`. It reads each event with the rows that
-//! the event should have (`events`), and then the rows that the tables do have (`rows`). Other writes continue
-//! meanwhile, so it confirms each difference in one transaction, which can also repair it: `incomplete` for missing
-//! rows, and `extra` for stray ones. Each step uses `read_or_write`, which runs a closure in a write if its first
-//! argument is true, and otherwise in a snapshot.
-//!
-//! The comparison knows only numbered tables of `IndexRow`s. A row has its event's `seq`, which is the event's offset
-//! in the change log, and some numeric columns. Two structures are presented as further tables:
+//! [`compare`](esker_events_api::check::compare) drives that comparison through the trait [`Tables`]. It knows only
+//! numbered tables of [`IndexRow`]s, so two structures are presented as further tables:
 //!
 //! - `EVENT_ROW` stands for the columns `kind` and `expires` of `esker_events`.
-//! - `BY_TAG` stands for the *tag index*, an LSM tree whose own type of row is `Row`. It is split into *shards* by
-//!   ranges of the tag's hash, and each shard is flushed from memory into sorted, immutable *runs*. Rows that were not
-//!   flushed when the check began are left out, because they may reach the file at any time.
-//!
-//! A *request to vanish* (NIP-62) deletes all events of its author on the relays that it names. If it is *honoured*,
-//! because it applies to this relay, it has a row in the table `VANISHES`.
+//! - `BY_TAG` stands for the [tag index](crate::tag_index), whose own type of row is [`Row`]. Rows that were not flushed
+//!   when the check began are left out, because they may reach the file at any time.
 
 use std::sync::Arc;
 
@@ -28,7 +18,7 @@ use esker_events_api::{
     Check, Error,
     check::{Examined, Incomplete, IndexRow, Tables, forbidden},
     indexes::IndexStates,
-    sums::RunStart,
+    sums::SpanStart,
     vanish,
 };
 use esker_nostr::{Canonical, Event, EventFields as _, kind};
@@ -42,18 +32,18 @@ use crate::{
         compaction::Compactor,
         removed::Removed,
         rows::TagRows,
-        runs::{RunCache, Runs},
+        segments::{SegmentCache, Segments},
         shards::{Shards, shard_of},
     },
     vanishing::Vanishing,
     view::newest_offset,
-    writing::{EventWriter, added::Added, facts::FileFacts, remove::fetch},
+    writing::{SharedState, added::Added, facts::FileFacts, remove::fetch},
 };
 
 /// A read ends after this many events, or once their JSON has this many bytes.
-const EVENTS: usize = 250;
-const BYTES: usize = 4 << 20;
-/// The memory of the check's own `RunCache`. It keeps the runs' *directories*, which tell the block that has a row.
+const MAX_EVENTS_PER_READ: usize = 250;
+const MAX_BYTES_PER_READ: usize = 4 << 20;
+/// The memory of the check's own cache of directories.
 const DIRECTORY_BYTES: u64 = 8 << 20;
 
 /// The number of the table that stands for the columns `kind` and `expires` of an event's own row.
@@ -77,23 +67,22 @@ pub(super) struct CheckedTables<'s> {
 /// Derives the rows that events should have, and compares them with the file.
 #[derive(Clone)]
 struct ExpectedRows {
-    /// Supplies the store's options, its unflushed tag rows (`memtable`), and the `secret` key of the indexes' hashes.
-    writer: EventWriter,
+    shared: SharedState,
     /// How far each shard of the tag index was flushed when the check began.
     shards: Arc<Shards>,
     /// A separate cache, because the store's own may hold data from before the damage.
-    runs: Arc<RunCache>,
+    segments: Arc<SegmentCache>,
 }
 
 impl<'s> CheckedTables<'s> {
     pub(super) async fn new(store: &'s SqliteStore) -> Result<Self, Error> {
-        let shards = store.read_or_write(false, Shards::read).await?;
+        let shards = store.read_snapshot(Shards::read).await?;
         Ok(Self {
             store,
             expected: ExpectedRows {
-                writer: store.writer.clone(),
+                shared: store.shared.clone(),
                 shards: Arc::new(shards),
-                runs: Arc::new(RunCache::new(DIRECTORY_BYTES)),
+                segments: Arc::new(SegmentCache::new(DIRECTORY_BYTES)),
             },
         })
     }
@@ -112,13 +101,13 @@ impl Tables for CheckedTables<'_> {
     };
 
     async fn newest(&self) -> Result<i64, Error> {
-        self.store.read_or_write(false, newest_offset).await
+        self.store.read_snapshot(newest_offset).await
     }
 
     async fn events(&self, after: i64, check: Check) -> Result<Vec<Examined>, Error> {
         let expected = self.expected.clone();
         let read = move |sql: &Connection| expected.events(sql, after, check);
-        self.store.read_or_write(false, read).await
+        self.store.read_snapshot(read).await
     }
 
     fn compares(&self, row: &IndexRow) -> bool {
@@ -130,12 +119,12 @@ impl Tables for CheckedTables<'_> {
             // These rows were read together with the events.
             return Ok(Vec::new());
         }
-        let cache = Arc::clone(&self.expected.runs);
+        let cache = Arc::clone(&self.expected.segments);
         let read = move |sql: &Connection| match table {
-            rows::BY_TAG => tags::next(&Runs::read(sql, &cache)?, after),
+            rows::BY_TAG => tags::next(&Segments::read(sql, &cache)?, after),
             _ => rows::next(sql, table, after),
         };
-        self.store.read_or_write(false, read).await
+        self.store.read_snapshot(read).await
     }
 
     async fn incomplete(&self, seqs: Vec<i64>, repair: bool) -> Result<Vec<Incomplete>, Error> {
@@ -153,15 +142,13 @@ impl Tables for CheckedTables<'_> {
         self.store.read_or_write(repair, work).await
     }
 
-    async fn extra(&self, rows: Vec<IndexRow>, repair: bool) -> Result<Vec<IndexRow>, Error> {
+    async fn stray(&self, rows: Vec<IndexRow>, repair: bool) -> Result<Vec<IndexRow>, Error> {
         let expected = self.expected.clone();
-        let work = move |sql: &Connection| expected.extra(sql, rows, repair);
+        let work = move |sql: &Connection| expected.stray(sql, rows, repair);
         self.store.read_or_write(repair, work).await
     }
 
-    /// Checks the stored sums of ids that reconciliation (NIP-77) uses. Each sum covers a range of events, which begins
-    /// at a `RunStart`. These ranges are unrelated to the runs of the tag index.
-    async fn sums(&self, start: RunStart, repair: bool) -> Result<(Vec<String>, Option<RunStart>), Error> {
+    async fn sums(&self, start: SpanStart, repair: bool) -> Result<(Vec<String>, Option<SpanStart>), Error> {
         let work = move |sql: &Connection| sums::check(sql, start, repair);
         self.store.read_or_write(repair, work).await
     }
@@ -170,7 +157,7 @@ impl Tables for CheckedTables<'_> {
 impl ExpectedRows {
     /// Returns `false` for a row of the tag index that was not flushed when the check began.
     fn is_compared(&self, row: &IndexRow) -> bool {
-        // Column 0 is the tag's hash. `complete_to` has the `seq` up to which each shard was flushed.
+        // Column 0 is the tag's hash.
         row.table != rows::BY_TAG || row.seq <= self.shards.complete_to[shard_of(row.columns[0])]
     }
 
@@ -178,7 +165,7 @@ impl ExpectedRows {
     ///
     /// `indexes` says which optional indexes cover the event. `is_honoured` adds the row of a request to vanish.
     fn rows(&self, indexes: &IndexStates, event: &Event, seq: i64, is_honoured: bool) -> Vec<IndexRow> {
-        let secret = self.writer.secret;
+        let secret = self.shared.secret;
         let mut rows = rows::of(event, seq, secret, is_honoured);
         rows.extend(
             TagRows::of(event, seq, secret, indexes)
@@ -193,31 +180,29 @@ impl ExpectedRows {
     fn events(&self, sql: &Connection, after: i64, check: Check) -> Result<Vec<Examined>, DatabaseError> {
         let vanishing = Vanishing::read(sql)?;
         let indexes = indexes::read(sql)?;
-        // `facts` answers the lookups of `forbidden`, such as whether a deletion request names an event. This snapshot
-        // has added no rows of its own, and `version` is only a cache.
         let mut facts = FileFacts {
             sql,
-            runs: &Runs::read(sql, &self.runs)?,
-            secret: self.writer.secret,
+            segments: &Segments::read(sql, &self.segments)?,
+            secret: self.shared.secret,
             vanishing,
-            unflushed: (&self.writer.memtable, &Added::default()),
-            version: None,
+            memtable: &self.shared.memtable,
+            added: &Added::default(),
+            cached_version: None,
         };
-        let relay_urls = &self.writer.options.relay_urls;
+        let relay_urls = &self.shared.options.relay_urls;
 
         let mut statement = sql.prepare_cached(NEXT)?;
         let mut found = statement.query([after])?;
         let mut events = Vec::new();
         let mut bytes = 0;
-        while events.len() < EVENTS
-            && bytes < BYTES
+        while events.len() < MAX_EVENTS_PER_READ
+            && bytes < MAX_BYTES_PER_READ
             && let Some(row) = found.next()?
         {
-            // The columns `seq`, `kind` and `expires`, as they are stored.
             let own = IndexRow::new(EVENT_ROW, row.get(2)?, [row.get(3)?, row.get(4)?]);
             // If the checksum is wrong, this records the damage and returns `None`. `Examined` then gets no bytes,
             // and reports the event as damaged.
-            let json = damage::intact(row, own.seq, self.writer.memtable.damage());
+            let json = damage::intact(row, own.seq, self.shared.memtable.damage());
             bytes += json.map_or(0, <[u8]>::len);
 
             let mut examined = Examined::new(own, Bytes::copy_from_slice(json.unwrap_or_default()), check);
@@ -244,7 +229,7 @@ impl ExpectedRows {
             return Ok(None);
         };
 
-        let runs = Runs::read(sql, &self.runs)?;
+        let segments = Segments::read(sql, &self.segments)?;
         let mut missing = Vec::new();
         // The relay's URL may have changed since a request to vanish arrived, so only one that names all relays
         // must have its row.
@@ -254,7 +239,7 @@ impl ExpectedRows {
             seq,
             vanish::names_all_relays(&event),
         ) {
-            if self.is_compared(&row) && !exists(&runs, &row)? {
+            if self.is_compared(&row) && !exists(&segments, &row)? {
                 missing.push(row);
             }
         }
@@ -266,22 +251,22 @@ impl ExpectedRows {
     }
 
     /// Returns those of `rows` that still exist and belong to no stored event. With `repair`, it deletes them.
-    fn extra(
+    fn stray(
         &self,
         sql: &Connection,
         mut rows: Vec<IndexRow>,
         repair: bool,
     ) -> Result<Vec<IndexRow>, DatabaseError> {
-        // The tag rows of a removed event rightly stay in their runs until a compaction. `removed` lists those events.
+        // The tag rows of a removed event rightly stay in their segments until a compaction. `removed` lists those events.
         let mut removed = Removed::new(sql, newest_offset(sql)?);
-        let runs = Runs::read(sql, &self.runs)?;
+        let segments = Segments::read(sql, &self.segments)?;
 
-        // A *backfill* adds the rows of a new optional index to older events. A row is right if it fits either the
+        // A backfill adds the rows of a new optional index to older events. A row is right if it fits either the
         // recorded progress of the backfills, or the state after they have all finished (`built_after(0)`).
         let indexes = indexes::read(sql)?;
         let indexes = [indexes.built_after(0), indexes];
 
-        let mut extra = Vec::new();
+        let mut stray = Vec::new();
         let mut replacements = Vec::new();
         rows.sort_unstable_by_key(|row| row.seq);
         for rows in rows.chunk_by(|a, b| a.seq == b.seq) {
@@ -300,20 +285,20 @@ impl ExpectedRows {
                 // Confirm that the row still exists, because the event may have been removed or indexed again since.
                 let is_stray = match row.table {
                     rows::BY_TAG => {
-                        !removed.has(seq)? && tags::find(&runs, row)? == Some(Row::of_index_row(row))
+                        !removed.has(seq)? && tags::find(&segments, row)? == Some(Row::of_index_row(row))
                     }
 
                     // A damaged request to delete or vanish keeps its rows after it was set aside, so that it still
                     // blocks the events that it names.
                     rows::DELETIONS | rows::VANISHES if damage::is_kept_request(sql, seq)? => false,
-                    _ => exists(&runs, row)?,
+                    _ => exists(&segments, row)?,
                 };
                 if is_stray {
-                    extra.push(*row);
+                    stray.push(*row);
 
-                    // A tag row is identified by its tag, kind and sort key, and `at_most` resets its other fields,
-                    // such as the check value of the author. A compaction keeps one row of each identity, so it may
-                    // have dropped the right row in favour of this stray one. The repair adds the right row again.
+                    // A tag row is identified by its tag, kind and sort key. A compaction keeps one row of each identity,
+                    // so it may have dropped the right row in favour of this stray one. The repair adds the right row
+                    // again.
                     let identity = |row: &IndexRow| (row.table, Row::of_index_row(row).at_most());
                     replacements.extend(
                         expected
@@ -325,23 +310,23 @@ impl ExpectedRows {
         }
 
         if repair {
-            self.delete(sql, &extra)?;
+            self.delete(sql, &stray)?;
             self.insert(sql, &replacements)?;
         }
-        Ok(extra)
+        Ok(stray)
     }
 
-    /// Adds missing rows. Those of the tag index are collected in `packed`, and written as new runs.
+    /// Adds missing rows. Those of the tag index are collected in `tag_rows`, and written as new segments.
     fn insert<'r>(
         &self,
         sql: &Connection,
         rows: impl IntoIterator<Item = &'r IndexRow>,
     ) -> Result<(), DatabaseError> {
-        let mut packed = Vec::new();
+        let mut tag_rows = Vec::new();
         for row in rows {
             let [kind, expires, ..] = row.columns;
             match row.table {
-                rows::BY_TAG => packed.push(Row::of_index_row(row)),
+                rows::BY_TAG => tag_rows.push(Row::of_index_row(row)),
                 EVENT_ROW => drop(
                     sql.prepare_cached(SET_OWN)?
                         .execute(params![row.seq, kind, expires])?,
@@ -349,25 +334,24 @@ impl ExpectedRows {
                 _ => rows::insert(sql, row)?,
             }
         }
-        self.compactor(sql)?.add_all(packed)
+        self.compactor(sql)?.add_all(tag_rows)
     }
 
     /// Deletes stray rows.
     fn delete(&self, sql: &Connection, rows: &[IndexRow]) -> Result<(), DatabaseError> {
         rows.iter().try_for_each(|row| rows::delete(sql, row))?;
 
-        // Runs are immutable, so each shard of the tag index is rewritten without its stray rows.
-        let packed = rows.iter().filter(|row| row.table == rows::BY_TAG);
-        let mut packed: Vec<Row> = packed.map(Row::of_index_row).collect();
-        packed.sort_unstable();
+        // Segments are immutable, so each shard of the tag index is rewritten without its stray rows.
+        let tag_rows = rows.iter().filter(|row| row.table == rows::BY_TAG);
+        let mut tag_rows: Vec<Row> = tag_rows.map(Row::of_index_row).collect();
+        tag_rows.sort_unstable();
         let mut compactor = self.compactor(sql)?;
-        let mut shards = packed.chunk_by(|a, b| shard_of(a.tag) == shard_of(b.tag));
+        let mut shards = tag_rows.chunk_by(|a, b| shard_of(a.tag) == shard_of(b.tag));
         shards.try_for_each(|rows| compactor.rewrite(shard_of(rows[0].tag), rows))
     }
 
-    /// Returns the writer of the tag index's runs.
     fn compactor<'c>(&'c self, sql: &'c Connection) -> Result<Compactor<'c>, DatabaseError> {
-        Compactor::new(sql, &self.runs, self.writer.options.clock.now())
+        Compactor::new(sql, &self.segments, self.shared.options.clock.now())
     }
 }
 
@@ -383,14 +367,14 @@ fn event_row(event: &Event, seq: i64) -> IndexRow {
 }
 
 /// Returns `true` if the file has this row, whichever table it belongs to.
-fn exists(runs: &Runs<'_>, row: &IndexRow) -> Result<bool, DatabaseError> {
+fn exists(segments: &Segments<'_>, row: &IndexRow) -> Result<bool, DatabaseError> {
     let [kind, expires, ..] = row.columns;
     match row.table {
-        rows::BY_TAG => tags::exists(runs, row),
-        EVENT_ROW => Ok(runs
+        rows::BY_TAG => tags::exists(segments, row),
+        EVENT_ROW => Ok(segments
             .sql
             .prepare_cached(HAS_OWN)?
             .query_row(params![row.seq, kind, expires], |row| row.get(0))?),
-        _ => rows::exists(runs.sql, row),
+        _ => rows::exists(segments.sql, row),
     }
 }

@@ -1,15 +1,12 @@
 //! Checks the change log: its offset counter, the bitmap of removed events, and its removals.
 //!
-//! Events and removals take their *offsets* (`seq`) from one counter, SQLite's sequence of `esker_events`. Removing an
-//! event sets its bit in the bitmap, and a later merge of the tag index drops the rows of such events.
-//!
-//! `read_or_write` runs a closure in a write if its first argument is true, and otherwise in a snapshot. The last
-//! argument of `found` says whether the problem is repaired.
+//! Events and removals take their offsets from one counter, SQLite's sequence of `esker_events`. Removing an event sets
+//! its bit in the bitmap, and a later merge of the tag index drops the rows of such events.
 
 use esker_db_sqlite::{Error as DatabaseError, rusqlite::Connection};
 use esker_events_api::{
     CheckReport, Error, Part, Reporter,
-    check::{found, removal_problem},
+    check::{LoggedRemoval, found},
 };
 use esker_nostr::EventId;
 
@@ -42,7 +39,7 @@ impl SqliteStore {
 
     /// Checks that no offset can be assigned twice. Returns the highest offset in use.
     async fn check_counter(&self, repair: bool, report: Reporter<'_>) -> Result<i64, Error> {
-        let (counter, last) = self.read_or_write(false, counter).await?;
+        let (counter, last) = self.read_snapshot(counter).await?;
         if counter < last {
             let text = format!("the offset counter is at {counter}, but offset {last} is in use");
             found(report, Part::Log, text, repair);
@@ -58,14 +55,11 @@ impl SqliteStore {
         let mut next = Some(0);
         while let Some(after) = next {
             let wrong;
-            (wrong, next) = self
-                .read_or_write(false, move |sql| wrongly_removed(sql, after))
-                .await?;
+            (wrong, next) = self.read_snapshot(move |sql| wrongly_removed(sql, after)).await?;
             for seq in wrong {
                 let text = format!("the tag index is about to lose the rows of event {seq}, which is stored");
                 found(report, Part::Log, text, repair);
                 if repair {
-                    // Clear the event's bit.
                     self.read_or_write(true, move |sql| integrity::keep_rows(sql, seq))
                         .await?;
                 }
@@ -78,7 +72,7 @@ impl SqliteStore {
     async fn check_removals(&self, last: i64, repair: bool, report: Reporter<'_>) -> Result<(), Error> {
         let mut after = 0;
         loop {
-            let page = self.read_or_write(false, move |sql| removals(sql, after)).await?;
+            let page = self.read_snapshot(move |sql| removals(sql, after)).await?;
             let Some(end) = page.last().map(|removal| removal.seq) else {
                 return Ok(());
             };
@@ -100,7 +94,13 @@ impl SqliteStore {
                 let is_stored_before = removal
                     .id()
                     .is_some_and(|id| stored.get(&id).is_some_and(|first| *first < seq));
-                let Some(problem) = removal_problem(id, reason, *is_event, is_stored_before) else {
+                let logged = LoggedRemoval {
+                    id,
+                    reason,
+                    has_offset_of_event: *is_event,
+                    is_stored_before,
+                };
+                let Some(problem) = logged.problem() else {
                     continue;
                 };
 

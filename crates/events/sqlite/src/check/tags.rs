@@ -1,16 +1,8 @@
-//! The part of the store's integrity check that concerns the tag index. `check_runs` verifies its structure. `next`,
+//! The part of the store's integrity check that concerns the tag index. `check_segments` verifies its structure. `next`,
 //! `exists` and `find` let the rest of the check read it like an ordinary table, and compare its rows with the events.
 //!
-//! The *tag index* is an LSM tree in the store's file. A `Row` has a `tag` (the 64-bit key of a tag value, an author or
-//! an id), the event's kind, and the event's sort `key`, whose `seq` identifies the event. Those three identify the
-//! row. Its `mark` is a check value of the event's author. Older versions wrote rows without one, and a background
-//! *backfill* adds it. An `IndexRow` is the same row in the check's generic form.
-//!
-//! The index is split into *shards* by ranges of `tag`, and each shard has immutable *runs* of rows in descending
-//! order. So the *first* row is the highest. The rows of a removed event stay until runs are merged, and `Removed`
-//! lists those events.
-//!
-//! `read_or_write` runs a closure in a write if its first argument is true, and otherwise in a snapshot.
+//! An [`IndexRow`] is a [`Row`] in the check's generic form. The rows of a removed event stay until segments are merged, and
+//! [`Removed`] lists those events.
 
 use esker_db_sqlite::{Error as DatabaseError, rusqlite::Connection};
 use esker_events_api::{
@@ -25,7 +17,7 @@ use crate::{
         Row, integrity,
         removed::Removed,
         rows::UNMARKED,
-        runs::Runs,
+        segments::Segments,
         shards::{self, SHARDS, shard_end, shard_of, shard_start},
     },
     view::newest_offset,
@@ -35,12 +27,12 @@ use crate::{
 const PAGE: usize = 5_000;
 
 impl SqliteStore {
-    /// Checks that the runs can be read, and passes each fault to `report` with `found`. With `repair`, it deletes the
-    /// data whose run is lost (*orphans*), and rewrites the damaged shards from their readable rows.
+    /// Checks that the segments can be read, and passes each fault to `report` with `found`. With `repair`, it deletes the
+    /// data whose segment is lost (*orphans*), and rewrites the damaged shards from their readable rows.
     ///
     /// Returns `false` if it has found damage and not repaired it.
-    pub(super) async fn check_runs(&self, repair: bool, report: Reporter<'_>) -> Result<bool, Error> {
-        let mut are_sound = !self.read_or_write(false, integrity::has_orphans).await?;
+    pub(super) async fn check_segments(&self, repair: bool, report: Reporter<'_>) -> Result<bool, Error> {
+        let mut are_sound = !self.read_snapshot(integrity::has_orphans).await?;
         if !are_sound {
             found(
                 report,
@@ -55,7 +47,7 @@ impl SqliteStore {
 
         for shard in 0..SHARDS {
             if !self
-                .read_or_write(false, move |sql| integrity::is_sound(sql, shard))
+                .read_snapshot(move |sql| integrity::is_sound(sql, shard))
                 .await?
             {
                 found(
@@ -65,7 +57,7 @@ impl SqliteStore {
                     repair,
                 );
                 if repair {
-                    // `merge` lends the compactor in a write of its own. The empty list names no further rows to drop.
+                    // The empty list names no further rows to drop.
                     self.merge(move |compactor, _| compactor.rewrite(shard, &[]))
                         .await
                         .map_err(error)?;
@@ -74,15 +66,14 @@ impl SqliteStore {
             }
         }
 
-        // Delete whatever the rewritten shards have left without a run.
+        // Delete whatever the rewritten shards have left without a segment.
         if repair && !are_sound {
             self.read_or_write(true, integrity::delete_orphans).await?;
         }
         Ok(are_sound || repair)
     }
 
-    /// Invalidates every process's cache of the tag index after a repair. A cached entry is valid only while its
-    /// shard's *stamp* is unchanged, so this gives each shard a new stamp.
+    /// Invalidates every process's cache of the tag index after a repair, by giving each shard a new stamp.
     pub(super) async fn finish_repair(&self) -> Result<(), Error> {
         let restamp = |sql: &Connection| (0..SHARDS).try_for_each(|shard| shards::restamp(sql, shard));
         self.read_or_write(true, restamp).await
@@ -91,8 +82,8 @@ impl SqliteStore {
 
 /// Returns up to `PAGE` rows that follow `after` in descending order, without those of removed events. With `None`, it
 /// begins at the highest row.
-pub(super) fn next(runs: &Runs<'_>, after: Option<IndexRow>) -> Result<Vec<IndexRow>, DatabaseError> {
-    let mut removed = Removed::new(runs.sql, newest_offset(runs.sql)?);
+pub(super) fn next(segments: &Segments<'_>, after: Option<IndexRow>) -> Result<Vec<IndexRow>, DatabaseError> {
+    let mut removed = Removed::new(segments.sql, newest_offset(segments.sql)?);
     // `first` is the highest row that the page may have. There is none if `after` is the lowest possible row.
     let Some(first) = after.map_or(Some(Row::FIRST), |row| Row::of_index_row(&row).below()) else {
         return Ok(Vec::new());
@@ -103,7 +94,7 @@ pub(super) fn next(runs: &Runs<'_>, after: Option<IndexRow>) -> Result<Vec<Index
         // Read from `first` in its own shard, and from the top in each lower one, down to the shard's lowest tag.
         // `i64::MIN` sets no bound on the events' times.
         let start = first.min(Row::first_of(shard_end(shard)));
-        let mut rows = runs.cursor(start, shard_start(shard), i64::MIN)?;
+        let mut rows = segments.cursor(start, shard_start(shard), i64::MIN)?;
         while let Some(row) = rows.next()? {
             found.extend((!removed.has(row.key.seq)?).then(|| row.to_index_row()));
             if found.len() == PAGE {
@@ -116,15 +107,18 @@ pub(super) fn next(runs: &Runs<'_>, after: Option<IndexRow>) -> Result<Vec<Index
 
 /// Returns `true` if the index has `row`. If the row is expected without an author mark, any mark will do, because
 /// a backfill may have added it meanwhile.
-pub(super) fn exists(runs: &Runs<'_>, row: &IndexRow) -> Result<bool, DatabaseError> {
+pub(super) fn exists(segments: &Segments<'_>, row: &IndexRow) -> Result<bool, DatabaseError> {
     let expected = Row::of_index_row(row);
-    Ok(find(runs, row)?.is_some_and(|found| expected == found || expected.mark == UNMARKED))
+    Ok(find(segments, row)?.is_some_and(|found| expected == found || expected.mark == UNMARKED))
 }
 
 /// Finds the stored row with the same tag, kind and key, whatever its mark.
-pub(super) fn find(runs: &Runs<'_>, row: &IndexRow) -> Result<Option<Row>, DatabaseError> {
+pub(super) fn find(segments: &Segments<'_>, row: &IndexRow) -> Result<Option<Row>, DatabaseError> {
     // `at_most` sets the fields that do not identify a row to their maximum. A descending scan from there meets the
     // wanted row first, and two rows with the same tag, kind and key compare equal.
     let row = Row::of_index_row(row).at_most();
-    Ok(runs.of_tag(row)?.next()?.filter(|found| found.at_most() == row))
+    Ok(segments
+        .of_tag(row)?
+        .next()?
+        .filter(|found| found.at_most() == row))
 }

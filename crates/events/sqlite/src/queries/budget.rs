@@ -1,16 +1,12 @@
-//! Runs each query within its time budget (STORE-K05). A cheap query starts on its caller's thread, which
+//! Executes each query within its time budget (STORE-K05). A cheap query starts on its caller's thread, which
 //! saves two thread switches, and moves to a reader's thread if it takes too long.
 //!
-//! A query returns its result in *pages*, and passes the matching events to a *sink*. The *budget* limits the time of
-//! all pages of a query together, and `page_time` that of one page. A query that exceeds its budget fails, whereas a
-//! page that runs out of time ends early.
+//! The *budget* limits the time of all pages of a query together, and `page_time` that of one page. A query that exceeds
+//! its budget fails, whereas a page that runs out of time ends early.
 //!
 //! A *part* is one stretch of a page, in one snapshot on one thread. Only the first part may run on the caller's
 //! thread, as a *short read*. `SqliteStore::short_read` is the time that this part may take, and zero forbids it. Later
 //! parts run on a *reader*, one of the database's threads for reading.
-//!
-//! An event's *offset*, or sequence number, is its position in the change log. All pages of a query see the events up
-//! to the same offset, `as_of`.
 
 use std::{
     sync::PoisonError,
@@ -29,13 +25,12 @@ use crate::{
     },
     store::error,
     view::{Scope, View, newest_offset},
-    writing::EventWriter,
+    writing::SharedState,
 };
 
 /// The most look-ups in the file with which a query begins on the thread of its caller.
 const MAX_SHORT_LOOKUPS: usize = 128;
-/// The number of heads that take as long to read as one look-up in the file. A *head* is the cached newest index rows
-/// of one author or tag and one kind.
+/// The number of heads that take as long to read as one look-up in the file.
 const HEADS_PER_LOOKUP: usize = 32;
 
 /// Estimates the index look-ups of a query, and returns whether they are few enough for its caller's thread. This
@@ -60,7 +55,7 @@ fn is_short(filters: &[Filter]) -> bool {
         let scans = authors.fold(per_value, usize::saturating_mul);
 
         match (others, &filter.kinds) {
-            // Only authors and kinds: cached heads answer most scans, but each kind costs at least one look-up.
+            // Only authors and kinds: cached heads serve most scans, but each kind costs at least one look-up.
             (None, Some(_)) => scans.div_ceil(HEADS_PER_LOOKUP).max(kinds),
             // Replaceable and addressable kinds have no index rows for pairs of an author and a tag value. The authors
             // and the values are then looked up separately, so their costs add up instead of multiplying.
@@ -83,16 +78,20 @@ enum QueryThread {
     Reader,
 }
 
+/// One page of a query.
+pub(crate) struct PageResult<S> {
+    pub(crate) sink: S,
+    /// The query for the next page, if there may be more.
+    pub(crate) next: Option<Query>,
+    pub(crate) as_of: i64,
+}
+
 /// A running query. It can stop on one thread and continue on another.
 struct Execution<S> {
-    /// Despite its name, this has what a query needs too: the options, the secret for hashing tags, the index rows in
-    /// memory (`memtable`) and the event cache.
-    writer: EventWriter,
-    /// Whether the query also sees hidden events: expired ones, or those of authors who asked to vanish (NIP-62).
+    shared: SharedState,
+    /// Whether the query also sees expired or vanished events.
     scope: Scope,
-    /// For each filter, whether it covers public events, and which rooms (NIP-29 groups). The default covers all.
     reach: Reaches,
-    /// The filters, the position `after` which the result continues, and `as_of`. It becomes the next page's cursor.
     progress: Progress,
     /// The index scans that the caller's thread has left for a reader to continue.
     suspended: Option<SuspendedMerge>,
@@ -107,8 +106,8 @@ struct Execution<S> {
 }
 
 impl<S: Sink> Execution<S> {
-    /// Runs one part for about `time`, and records why it ended and how long it took.
-    fn run(
+    /// Executes one part for about `time`, and records why it ended and how long it took.
+    fn execute_part(
         mut self,
         snapshot: &Snapshot<'_>,
         thread: QueryThread,
@@ -132,13 +131,13 @@ impl<S: Sink> Execution<S> {
         thread: QueryThread,
         time: Duration,
     ) -> Result<StopReason, DatabaseError> {
-        let EventWriter {
+        let SharedState {
             options,
             secret,
             memtable,
             event_cache,
             ..
-        } = &self.writer;
+        } = &self.shared;
         let mut view = View::new(
             snapshot.connection(),
             memtable,
@@ -159,8 +158,8 @@ impl<S: Sink> Execution<S> {
             &mut self.sink,
         );
 
-        // The first part that makes progress or ends normally sets `as_of` to the newest offset in its snapshot
-        // (`view.last`). Events that are stored later are not part of the result.
+        // The first part that makes progress or ends normally fixes `as_of`. Events that are stored later are not part
+        // of the result.
         if self.progress.after.is_some() || ended.as_ref().is_ok_and(|ended| *ended != StopReason::Stale) {
             self.progress.as_of.get_or_insert(view.last);
         }
@@ -178,41 +177,41 @@ impl<S: Sink> Execution<S> {
 }
 
 impl SqliteStore {
-    /// Runs one page of a query, until the query ends or `page_time` is over. Returns the sink, the query for the next
-    /// page if there may be more, and `as_of`. Only queries for [visible](Scope::Visible) events have a budget.
-    pub(crate) async fn run<S: Sink + Send + 'static>(
+    /// Reads one page of a query, until the query ends or `page_time` is over. Only queries for
+    /// [visible](Scope::Visible) events have a budget.
+    pub(crate) async fn read_page<S: Sink + Send + 'static>(
         &self,
         query: Query,
         scope: Scope,
         page_time: Option<Duration>,
         sink: S,
-    ) -> Result<(S, Option<Query>, i64), Error> {
-        self.work(query, (scope, Reaches::default()), page_time, sink)
+    ) -> Result<PageResult<S>, Error> {
+        self.read_parts(query, scope, Reaches::default(), page_time, sink)
             .await
     }
 
-    /// Like [`run`](Self::run), for the visible events within `reach`: the public events or the rooms that each filter
-    /// covers.
-    pub(crate) async fn run_within<S: Sink + Send + 'static>(
+    /// Like [`read_page`](Self::read_page), for the visible events within `reach`.
+    pub(crate) async fn read_page_within<S: Sink + Send + 'static>(
         &self,
         query: Query,
         reach: Reaches,
         sink: S,
-    ) -> Result<(S, Option<Query>, i64), Error> {
+    ) -> Result<PageResult<S>, Error> {
         let time = Some(query.limits.time);
-        self.work(query, (Scope::Visible, reach), time, sink).await
+        self.read_parts(query, Scope::Visible, reach, time, sink).await
     }
 
-    /// Runs one page part by part: first on the caller's thread if the query is cheap, and then on readers.
-    async fn work<S: Sink + Send + 'static>(
+    /// Reads one page part by part: first on the caller's thread if the query is cheap, and then on readers.
+    async fn read_parts<S: Sink + Send + 'static>(
         &self,
         query: Query,
-        (scope, reach): (Scope, Reaches),
+        scope: Scope,
+        reach: Reaches,
         page_time: Option<Duration>,
         sink: S,
-    ) -> Result<(S, Option<Query>, i64), Error> {
+    ) -> Result<PageResult<S>, Error> {
         let budget = match scope {
-            Scope::Visible => self.writer.options.query_budget,
+            Scope::Visible => self.shared.options.query_budget,
             Scope::Stored | Scope::Present => Duration::MAX,
         };
         let over_budget = || Error::over_budget(budget, &query.filters);
@@ -222,8 +221,8 @@ impl SqliteStore {
         }
 
         let page_time = page_time.map_or(left, |time| time.min(left));
-        let mut work = Execution {
-            writer: self.writer.clone(),
+        let mut execution = Execution {
+            shared: self.shared.clone(),
             scope,
             reach,
             progress: Progress::of(&query)?,
@@ -243,23 +242,23 @@ impl SqliteStore {
             QueryThread::Reader
         };
 
-        while work.continues(page_time) {
+        while execution.continues(page_time) {
             // The part stops by itself after `time`. `left` is the hard deadline, at which SQLite is interrupted.
-            let left = left.saturating_sub(work.spent);
-            let time = page_time.saturating_sub(work.spent);
+            let left = left.saturating_sub(execution.spent);
+            let time = page_time.saturating_sub(execution.spent);
             let result = if thread == QueryThread::Caller {
                 let time = time.min(self.short_read);
-                let part = move |snapshot: &mut Snapshot<'_>| work.run(snapshot, thread, time);
+                let part = move |snapshot: &mut Snapshot<'_>| execution.execute_part(snapshot, thread, time);
                 // The hard deadline is twice `short_read`, because planning and starting the scans may take as long as
                 // reading the events.
                 let both = self.short_read.saturating_mul(2);
                 self.database.read_short(left.min(both), part).await
             } else {
-                let part = move |snapshot: &mut Snapshot<'_>| work.run(snapshot, thread, time);
+                let part = move |snapshot: &mut Snapshot<'_>| execution.execute_part(snapshot, thread, time);
                 self.database.read(left, part).await
             };
 
-            work = result.map_err(|failed| match failed {
+            execution = result.map_err(|failed| match failed {
                 DatabaseError::OverBudget(_) => over_budget(),
                 failed => error(failed),
             })?;
@@ -268,23 +267,27 @@ impl SqliteStore {
 
         // Tests read `last_cost`, to check that a query's work does not grow with the store.
         if scope == Scope::Visible {
-            *self.last_cost.lock().unwrap_or_else(PoisonError::into_inner) = work.cost;
+            *self.last_cost.lock().unwrap_or_else(PoisonError::into_inner) = execution.cost;
         }
 
-        let is_complete = work.ended == StopReason::Complete;
-        let spent = query.spent + work.spent;
+        let is_complete = execution.ended == StopReason::Complete;
+        let spent = query.spent + execution.spent;
         if !is_complete && spent >= budget {
             return Err(over_budget());
         }
 
-        let as_of = work.progress.as_of.expect("a query that has ended has it");
+        let as_of = execution.progress.as_of.expect("a query that has ended has it");
         let next = (!is_complete).then(|| Query {
-            cursor: Some(Cursor::new(work.progress)),
+            cursor: Some(Cursor::new(execution.progress)),
             as_of: Some(as_of),
             spent,
             ..query
         });
-        Ok((work.sink, next, as_of))
+        Ok(PageResult {
+            sink: execution.sink,
+            next,
+            as_of,
+        })
     }
 
     /// A count that comes from an index alone, and the newest offset that it includes.
@@ -299,11 +302,11 @@ impl SqliteStore {
     ) -> Result<Option<(u64, i64)>, Error> {
         let filter = filter.clone();
         let expired_by = self
-            .writer
+            .shared
             .options
             .hide_expired
-            .then(|| self.writer.options.clock.now());
-        let budget = self.writer.options.query_budget;
+            .then(|| self.shared.options.clock.now());
+        let budget = self.shared.options.query_budget;
 
         let counted = self
             .database
@@ -346,8 +349,8 @@ mod tests {
                 offsets.push(seq);
                 Take::More
             };
-            let work = Execution {
-                writer: store.writer.clone(),
+            let execution = Execution {
+                shared: store.shared.clone(),
                 scope: Scope::Visible,
                 reach: Reaches::default(),
                 progress: Progress::of(&Query::new([Filter::default()])).unwrap(),
@@ -357,20 +360,25 @@ mod tests {
                 spent: Duration::ZERO,
                 ended: StopReason::Stale,
             };
-            let begin =
-                move |snapshot: &mut Snapshot<'_>| work.run(snapshot, QueryThread::Caller, Duration::ZERO);
-            let work = store.database.read(Duration::MAX, begin).await.unwrap();
-            assert_eq!((work.ended, work.cost.statements), (StopReason::OutOfTime, 1));
+            let begin = move |snapshot: &mut Snapshot<'_>| {
+                execution.execute_part(snapshot, QueryThread::Caller, Duration::ZERO)
+            };
+            let execution = store.database.read(Duration::MAX, begin).await.unwrap();
+            assert_eq!(
+                (execution.ended, execution.cost.statements),
+                (StopReason::OutOfTime, 1)
+            );
             match change {
                 "event" => drop(store.insert(note(0)).await),
                 "index" => store.merge(|_, sql| restamp(sql, 0)).await.unwrap(),
                 _ => {}
             }
-            let finish =
-                move |snapshot: &mut Snapshot<'_>| work.run(snapshot, QueryThread::Reader, Duration::MAX);
-            let work = store.database.read(Duration::MAX, finish).await.unwrap();
-            assert!(work.sink.0.into_iter().eq((1..=40).rev()), "{change}");
-            assert_eq!(work.cost.statements, scans, "{change}");
+            let finish = move |snapshot: &mut Snapshot<'_>| {
+                execution.execute_part(snapshot, QueryThread::Reader, Duration::MAX)
+            };
+            let execution = store.database.read(Duration::MAX, finish).await.unwrap();
+            assert!(execution.sink.0.into_iter().eq((1..=40).rev()), "{change}");
+            assert_eq!(execution.cost.statements, scans, "{change}");
         }
     }
 }

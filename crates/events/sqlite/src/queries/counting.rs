@@ -1,10 +1,7 @@
 //! Counts the matches of a filter that has only kinds and times, without reading any event (STORE-C01).
 //!
-//! The table `esker_event_kinds` has each kind's number of `events`, and how many of them belong to rooms (NIP-29
-//! groups). It answers a filter without times. For a filter with `since` or `until`, index rows are counted instead.
-//!
-//! An index has two *halves*: one for public events, and one for the events of rooms. The times of the latter are
-//! shifted into a separate range, so each half needs its own count. A `Reach` says which events a query may see.
+//! The table `esker_event_kinds` has each kind's number of `events`, and how many of them belong to rooms. It serves a
+//! filter without times. For a filter with `since` or `until`, the index rows of each half are counted instead.
 
 use esker_db_sqlite::{
     Error,
@@ -59,7 +56,6 @@ pub(crate) fn fast_count(
         }
     } else {
         let reach = if with_rooms { Reach::ALL } else { Reach::PUBLIC };
-        // The half for rooms exists only if the store files events under their rooms (`are_assigned`).
         for half in reach.halves(|| audiences::are_assigned(sql))? {
             let (since, until) =
                 half.times(filter.since.unwrap_or(i64::MIN), filter.until.unwrap_or(i64::MAX));

@@ -1,15 +1,14 @@
 //! A feed of many authors: a scan over a kind that picks out their events, while that is cheaper than a scan
 //! for each author.
 //!
-//! There are two ways to answer a filter with authors and kinds. A *feed* scans the index by kind, newest first, and
+//! There are two ways to serve a filter with authors and kinds. A *feed* scans the index by kind, newest first, and
 //! *picks* the rows of the filter's authors. The other way is a *search* for each author in the tag index, which
 //! indexes authors as well as tags.
 //!
 //! The feed measures how many of its rows match. Once the rest would cost more than the searches, it reports
 //! `TooExpensive`, and the caller *leaves* it for those searches.
 //!
-//! A *slot* is the index of one of the filter's kinds. The caller merges the slots' results. A `Key` is an event's sort
-//! key in an index, and a greater key is newer.
+//! A *slot* is the index of one of the filter's kinds. The caller merges the slots' results.
 
 use esker_db_sqlite::{Error, rusqlite::Connection};
 
@@ -88,8 +87,8 @@ impl Feed {
     /// Returns the searches by author that replace this feed. `rest` is the range that is left, and the number of
     /// events that are still wanted.
     ///
-    /// Returns `None` if the snapshot in `view` is too old for the index rows in memory (the *memtable*). The query
-    /// must then continue in a new snapshot.
+    /// Returns `None` if the snapshot in `view` is too old for the memtable. The query must then continue in a new
+    /// snapshot.
     pub(crate) fn leave(
         &self,
         view: &View<'_>,

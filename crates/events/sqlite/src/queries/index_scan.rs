@@ -3,20 +3,8 @@
 //! Each page is read by a statement that runs to its end. One prepared statement therefore serves any number
 //! of scans, and no scan holds a cursor while its keys are used.
 //!
-//! The indexes by time and by kind are SQL tables. The *tag index* is an LSM tree, whose sorted *runs* are in the
-//! database file. A `View` is a reader's snapshot of all three.
-//!
-//! - A *key* is always a `Key`, an event's position in an index. Keys are ordered by time, then by `id_order` (the id's
-//!   first 64 bits), then by `seq` (the offset in the change log). Newer events have higher keys, so scans go down.
-//! - A *tag* is the 64-bit number under which the tag index has a tag value, an author or an id. That index is sorted
-//!   by tag, kind and key.
-//! - A row's *mark* is a check value of its event's author, and its `id_rest` is the id after the first 64 bits.
-//!   `UNMARKED` and `NO_REST` stand in where a row lacks them.
-//! - Each index has two *halves*. Events of rooms (NIP-29 groups) are indexed under times that are shifted far into
-//!   the past, so they lie below all public events.
-//! - A *head* is the cached newest rows of one tag and kind. A cached entry is valid only while the tag's *shard*, its
-//!   part of the tag index, is unchanged, so the cache takes the snapshot's `shards`.
-//! - A page's *floor* is the key below which the next page begins.
+//! The indexes by time and by kind are SQL tables, and the other one is the [tag index](tag_index). Newer events have
+//! higher [`Key`]s, so scans go down. A page's *floor* is the key below which the next page begins.
 
 use esker_db_sqlite::{
     Error,
@@ -29,7 +17,7 @@ use crate::{
     keys::Key,
     tag_index::{
         self,
-        heads::{LONG_HEAD, Listed, Page, top_of_rooms},
+        heads::{KeyPage, LONG_HEAD},
         rows::{IdRest, Mark, NO_REST, UNMARKED},
     },
     view::View,
@@ -208,7 +196,7 @@ pub(crate) fn read_keys(
             // Start just below the exclusive bound, and take rows until `cost.rows` has grown by `limit`.
             let bound = tag_index::Row::highest(tag, kind, range.below);
             let end = cost.rows + limit as u64;
-            let mut rows = view.runs()?.cursor(bound, tag, range.since)?;
+            let mut rows = view.segments()?.cursor(bound, tag, range.since)?;
             rows.seek(bound.below());
             cost.statements += 1;
 
@@ -249,7 +237,7 @@ pub(crate) fn pick_keys(
     Ok(last)
 }
 
-/// Runs one of the scans' statements to its end; `leading` are the values of its leading columns.
+/// Executes one of the scans' statements to its end; `leading` are the values of its leading columns.
 fn read(
     sql: &Connection,
     statement: &str,
@@ -282,78 +270,6 @@ fn key_of_row(row: &Row<'_>) -> Result<Key, rusqlite::Error> {
     })
 }
 
-/// The most rows of one kind that an overview lists. A kind with more rows is *frequent*.
-const MAX_OVERVIEW_ROWS: usize = 8;
-/// An overview with more kinds than this is not cached.
-pub(crate) const USUAL_KINDS: usize = 64;
-
-/// Returns the *overview* of a tag, which tells with one look-up which kinds the tag's events have.
-///
-/// It lists all rows of each rare kind. Of a frequent kind it lists only the newest row in each half, with `has_more`
-/// set. Returns `None` if the overview is not cached and the tag has more than `most` kinds.
-pub(crate) fn overview(
-    view: &View<'_>,
-    tag: i64,
-    most: usize,
-    cost: &mut Cost,
-) -> Result<Option<Vec<Listed>>, Error> {
-    let runs = view.runs()?;
-    if let Some(known) = view.heads().overview(&runs.shards, tag) {
-        return Ok(Some(known));
-    }
-
-    let mut rows = runs.of_tag(tag_index::Row::first_of(tag))?;
-    cost.statements += 1;
-
-    let mut overview: Vec<Listed> = Vec::new();
-    let mut kinds = 0;
-
-    // The index in `overview` of the current kind's first row.
-    let mut first_of_kind = 0;
-    while let Some(row) = rows.next()? {
-        cost.rows += 1;
-
-        // The rows of one kind are adjacent, so a different kind begins a new group.
-        if overview.last().is_none_or(|last| last.kind != row.kind) {
-            if kinds == most {
-                return Ok(None);
-            }
-            kinds += 1;
-            first_of_kind = overview.len();
-        }
-
-        let listed = Listed {
-            key: row.key,
-            mark: row.mark,
-            kind: row.kind,
-            has_more: false,
-        };
-        overview.push(listed);
-
-        // The kind is frequent if it has too many rows, or if its public half had (`has_more`). Keep only the first
-        // row of each half. Then skip the rest of the current half: from a public row, seek to the kind's half of
-        // rooms, and from there to the next kind.
-        if overview.len() - first_of_kind > MAX_OVERVIEW_ROWS || overview[first_of_kind].has_more {
-            let mut newest = overview.split_off(first_of_kind);
-            newest.dedup_by_key(|row| row.is_public());
-            overview.extend(newest.into_iter().map(|row| Listed {
-                has_more: true,
-                ..row
-            }));
-            rows.seek(if listed.is_public() {
-                Some(tag_index::Row::highest(tag, row.kind, top_of_rooms()))
-            } else {
-                row.below_kind()
-            });
-        }
-    }
-
-    if kinds <= USUAL_KINDS {
-        view.heads().keep_overview(&runs.shards, tag, &overview);
-    }
-    Ok(Some(overview))
-}
-
 /// A scan of one access path. Its pages start small and grow, because most scans end early.
 ///
 /// A scan of the tag index begins with the rows that earlier scans have cached (`heads.rs`), and extends them
@@ -362,12 +278,10 @@ pub(crate) fn overview(
 pub(crate) struct IndexScan {
     path: Path,
     range: Range,
-    /// The size of the next page, in rows.
-    page: usize,
+    next_page_rows: usize,
     /// The number of rows read from the file so far.
     rows_read: usize,
-    /// The buffered page.
-    read: Page,
+    buffered: KeyPage,
     /// The index of the next key in that page.
     next: usize,
     /// The `id_rest` of each buffered key, if the caller needs whole ids. Heads lack it, so such a scan uses none.
@@ -386,9 +300,9 @@ impl IndexScan {
         Self {
             path,
             range,
-            page: first_page.clamp(1, LARGEST_PAGE),
+            next_page_rows: first_page.clamp(1, LARGEST_PAGE),
             rows_read: 0,
-            read: Page {
+            buffered: KeyPage {
                 keys: Vec::new(),
                 floor: range.below,
             },
@@ -401,12 +315,12 @@ impl IndexScan {
     pub(crate) fn next(&mut self, view: &View<'_>, cost: &mut Cost) -> Result<Option<IndexEntry>, Error> {
         loop {
             // Read on while the page is used up and the range continues below it.
-            while self.next == self.read.keys.len() && self.read.floor > self.range.floor() {
+            while self.next == self.buffered.keys.len() && self.buffered.floor > self.range.floor() {
                 self.read_page(view, cost)?;
             }
 
             // A page from a head may reach below `since`. The first key that does ends the scan.
-            let key = self.read.keys.get(self.next).copied();
+            let key = self.buffered.keys.get(self.next).copied();
             self.next += 1;
             match key.filter(|(key, _)| key.time >= self.range.since) {
                 Some((key, _)) if view.is_known_as_removed(key)? => {}
@@ -420,7 +334,7 @@ impl IndexScan {
     /// It stops before an entry that has the same time and `id_order` as its successor, because only the whole ids
     /// can order those two. It also leaves out the last buffered entry in the range, so `pass` always finds an entry.
     pub(crate) fn ahead(&self) -> impl Iterator<Item = IndexEntry> {
-        let pairs = self.read.keys[self.next - 1..].windows(2);
+        let pairs = self.buffered.keys[self.next - 1..].windows(2);
         let pairs = pairs
             .take_while(|pair| pair[1].0.time >= self.range.since && !pair[0].0.same_sort_key(pair[1].0));
         pairs.zip(self.next - 1..).map(|(_, index)| self.entry(index))
@@ -428,7 +342,7 @@ impl IndexScan {
 
     /// The buffered keys, from the one returned last.
     pub(crate) fn upcoming(&self) -> &[(Key, Mark)] {
-        self.read
+        self.buffered
             .keys
             .get(self.next.saturating_sub(1)..)
             .unwrap_or_default()
@@ -445,13 +359,13 @@ impl IndexScan {
     fn entry(&self, index: usize) -> IndexEntry {
         IndexEntry {
             id_rest: self.ids.as_ref().map_or(NO_REST, |ids| ids[index]),
-            ..self.path.entry(self.read.keys[index])
+            ..self.path.entry(self.buffered.keys[index])
         }
     }
 
     /// Replaces the buffered page with the next one, from the cached head if possible and otherwise from the file.
     fn read_page(&mut self, view: &View<'_>, cost: &mut Cost) -> Result<(), Error> {
-        let below = self.read.floor;
+        let below = self.buffered.floor;
         // The values that identify this scan's head in the cache, or `None` if the scan cannot use one.
         let head = match self.path {
             Path::Tag { tag, kind } if self.ids.is_none() => Some((view.shards()?, (tag, kind))),
@@ -459,35 +373,43 @@ impl IndexScan {
         };
         self.next = 0;
 
-        // Pages from the cache grow fourfold too, but leave `self.page`, the size of a read from the file, as it is.
-        let wanted = self.page.max(4 * self.read.keys.len());
+        // Pages from the cache grow fourfold too, but leave the size of a read from the file as it is.
+        let wanted = self.next_page_rows.max(4 * self.buffered.keys.len());
         if let Some(known) = head.and_then(|(shards, path)| view.heads().page(shards, path, below, wanted)) {
-            self.read = known;
+            self.buffered = known;
             return Ok(());
         }
 
         let rest = Range { below, ..self.range };
-        let keys = &mut self.read.keys;
+        let keys = &mut self.buffered.keys;
         keys.clear();
         self.ids.iter_mut().for_each(Vec::clear);
-        read_keys(view, self.path, rest, self.page, cost, |key, mark, id_rest| {
-            keys.push((key, mark));
-            self.ids.iter_mut().for_each(|ids| ids.push(*id_rest));
-        })?;
+        read_keys(
+            view,
+            self.path,
+            rest,
+            self.next_page_rows,
+            cost,
+            |key, mark, id_rest| {
+                keys.push((key, mark));
+                self.ids.iter_mut().for_each(|ids| ids.push(*id_rest));
+            },
+        )?;
 
         // A page that is not full has reached the end of the range.
-        let end_of_full_page = keys.get(self.page - 1).map(|(key, _)| *key);
-        self.read.floor = end_of_full_page.unwrap_or(rest.floor());
+        let end_of_full_page = keys.get(self.next_page_rows - 1).map(|(key, _)| *key);
+        self.buffered.floor = end_of_full_page.unwrap_or(rest.floor());
 
         // Append the page to the cached head if it continues that head. Then quadruple the page size, up to a limit.
-        let is_head = head.is_some_and(|(shards, path)| view.heads().extend(shards, path, below, &self.read));
-        self.rows_read = self.rows_read.saturating_add(self.read.keys.len());
+        let is_head =
+            head.is_some_and(|(shards, path)| view.heads().extend(shards, path, below, &self.buffered));
+        self.rows_read = self.rows_read.saturating_add(self.buffered.keys.len());
         let largest = match self.path {
             Path::Time | Path::Kind(_) => (self.rows_read / 8).clamp(TABLE_PAGE, LARGEST_PAGE),
             Path::Tag { .. } if is_head => LONG_HEAD,
             Path::Tag { .. } => LARGEST_PAGE,
         };
-        self.page = (self.page * 4).min(largest);
+        self.next_page_rows = (self.next_page_rows * 4).min(largest);
         Ok(())
     }
 }

@@ -1,9 +1,5 @@
 //! A scan of the memtable. It reads in pages, because a busy author has thousands of rows there, and a query
 //! usually needs few.
-//!
-//! The *tag index* finds events by a "tag": a 64-bit number that stands for a tag value, an author or an id. The
-//! *memtable* holds that index's newest rows in memory, until a *flush* writes them to the file. A row's *key* is its
-//! event's sort key, which is larger for newer events. A `View` is the query's snapshot of the store.
 
 use esker_db_sqlite::Error;
 

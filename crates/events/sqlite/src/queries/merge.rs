@@ -3,19 +3,10 @@
 //! A scan starts only when the merge reaches the upper bound of its keys. A query for many authors therefore
 //! usually fills its limit without reading the rows of the quiet ones.
 //!
-//! An index row has a `Key`: the event's time, the first 64 bits of its id, and its offset (`seq`). The first two
-//! are its *sort key*. Events with the same sort key come out as one *group*, which the caller orders by whole ids.
+//! A *source* yields index entries for one filter, in descending order. It may read the file or the memtable, or be one
+//! kind of a [`Feed`]. Entries with the same sort key come out as one group, which the caller orders by whole ids.
 //!
-//! A *source* yields index rows (*entries*) for one filter, in descending order. It may read the file, or the
-//! *memtable*, which has the tag index's unflushed rows. A *feed* serves a filter with many authors: it scans each kind
-//! and picks the authors out, until that becomes too expensive. A row *proves* its match if the event need not be read
-//! to confirm it, and a filter's `Proof` tests a row for that.
-//!
-//! Each index has two *halves*: one for public events, and one for the events of rooms (NIP-29), whose times are
-//! shifted down. `Key::in_order` undoes the shift, so that both halves merge by `created_at`.
-//!
-//! Most methods take the same three arguments. `view` is the database snapshot with its caches. `progress` has the
-//! query's filters, and the number of events that each may still return. `cost` counts the statements and rows.
+//! The heaps hold each key as [`Key::in_order`] returns it, so that both halves of an index merge by `created_at`.
 
 use std::collections::BinaryHeap;
 
@@ -26,10 +17,12 @@ use esker_nostr::Filter;
 use crate::{
     keys::Key,
     queries::{
+        ReadMode,
         feed::{Feed, FeedStep},
         index_scan::{Cost, IndexEntry, IndexScan, Path, Range},
+        lookup::look_up,
         memtable_scan::{MemtableScan, Stale},
-        plan::{Plan, look_up, plan},
+        plan::{Plan, plan},
         proof::{Covers, Proof},
         scan_set::ScanSet,
     },
@@ -48,8 +41,7 @@ pub(super) struct Candidate {
     pub(super) proven: Option<IndexEntry>,
 }
 
-/// The sources of all filters. The heaps `next_keys` and `pending` have the newest key on top, and hold each key as
-/// `Key::in_order` returns it.
+/// The sources of all filters. The heaps `next_keys` and `pending` have the newest key on top.
 pub(super) struct Merge {
     sources: Vec<MergeSource>,
     /// The next key of each source, with the source's index in `sources`.
@@ -59,13 +51,22 @@ pub(super) struct Merge {
     proofs: Vec<Proof>,
     /// True if the consumer of the rows needs whole ids, and not only their first 64 bits.
     needs_ids: bool,
-    /// The scans that have not started, each with an upper bound of its keys and an index into `starts`.
-    pending: BinaryHeap<(Key, PendingScan, usize)>,
+    pending: BinaryHeap<Pending>,
     /// The parameters that the pending scans of a filter share.
     starts: Vec<ScanParameters>,
     /// True if the memtable has dropped rows that were flushed after this snapshot began. Those rows would be missing,
     /// so the merge yields nothing more, and the query must continue in a newer snapshot.
     pub(super) is_stale: bool,
+}
+
+/// An entry of `Merge::pending`, which is ordered by its bound first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Pending {
+    /// An upper bound of the scan's keys.
+    bound: Key,
+    scan: PendingScan,
+    /// An index into `Merge::starts`.
+    start: usize,
 }
 
 /// A scan that has not started: of an index range (`Path`), or of a key of the tag index whose kinds must be looked
@@ -109,13 +110,10 @@ enum SourceInput {
 
 impl Merge {
     /// Plans the filters that still want events, and starts their first scans.
-    ///
-    /// `proofs` is `None` if the caller reads every event. With `Some(needs_ids)`, the caller accepts a proven row in
-    /// place of its event, and `needs_ids` says whether that row must carry the whole id.
     pub(super) fn begin(
         view: &View<'_>,
         progress: &Progress,
-        proofs: Option<bool>,
+        mode: ReadMode,
         cost: &mut Cost,
     ) -> Result<Self, Error> {
         let mut merge = Self {
@@ -123,12 +121,12 @@ impl Merge {
             next_keys: BinaryHeap::new(),
             feeds: Vec::new(),
             proofs: Vec::new(),
-            needs_ids: proofs == Some(true),
+            needs_ids: mode == ReadMode::EntriesWithIds,
             pending: BinaryHeap::new(),
             starts: Vec::new(),
             is_stale: false,
         };
-        if proofs.is_some() {
+        if mode != ReadMode::Events {
             merge.proofs.resize_with(progress.filters.len(), Proof::default);
         }
 
@@ -167,7 +165,6 @@ impl Merge {
     ) -> Result<(), Error> {
         let filter = &progress.filters[index];
         let wanted = progress.remaining[index];
-        // The reach says which events the filter may find: the public ones, those of certain rooms, or both.
         let reach = Reach::at(view.reach, index);
 
         // A filter that names its events by id or address needs no plan.
@@ -296,11 +293,12 @@ impl Merge {
         let tags = tags
             .into_iter()
             .map(|(tag, bound)| (PendingScan::Tag(tag), bound));
-        self.pending.extend(
-            paths
-                .chain(tags)
-                .map(|(next, bound)| (bound.min(range.below).in_order(), next, start)),
-        );
+        self.pending
+            .extend(paths.chain(tags).map(|(scan, bound)| Pending {
+                bound: bound.min(range.below).in_order(),
+                scan,
+                start,
+            }));
     }
 
     /// Unwraps the next row of a memtable scan. If the snapshot is too old, it sets `is_stale` and returns `None`.
@@ -319,7 +317,7 @@ impl Merge {
         group: Option<Key>,
         cost: &mut Cost,
     ) -> Result<(), Error> {
-        while let Some(&(bound, next, start)) = self.pending.peek()
+        while let Some(&Pending { bound, scan, start }) = self.pending.peek()
             && Some(sort_key(bound)) >= group.or(self.next_keys.peek().map(|(key, _)| *key)).map(sort_key)
         {
             self.pending.pop();
@@ -329,7 +327,7 @@ impl Merge {
                 first_page,
             } = self.starts[start];
 
-            match next {
+            match scan {
                 _ if progress.remaining[filter] == 0 => {}
                 PendingScan::Path(path) => {
                     let mut scan = IndexScan::new(path, range, first_page, self.needs_ids);
@@ -339,11 +337,15 @@ impl Merge {
                     let mut scans = ScanSet::default();
                     let kinds = progress.filters[filter].kinds.as_deref();
 
-                    // `heads` caches the newest rows of each tag, and may give a lower bound than `bound`. The tag is
-                    // then queued again with that bound. If the query ends before it, the tag is never looked up.
+                    // The cached overview may give a lower bound than `bound`. The tag is then queued again with that
+                    // bound. If the query ends before it, the tag is never looked up.
                     let own_bound = view.heads().bound(view.shards()?, tag, kinds, range);
                     if let Some(lower) = own_bound.map(Key::in_order).filter(|own| *own < bound) {
-                        self.pending.push((lower, next, start));
+                        self.pending.push(Pending {
+                            bound: lower,
+                            scan,
+                            start,
+                        });
                         continue;
                     }
 
@@ -506,7 +508,7 @@ impl Merge {
             // `other` is the highest sort key that any other source or pending scan may have.
             let other = self.next_keys.peek().map(|(key, _)| *key);
             let other = other
-                .max(self.pending.peek().map(|(bound, ..)| *bound))
+                .max(self.pending.peek().map(|pending| pending.bound))
                 .map(sort_key);
 
             // Take the scan's buffered entries, beginning with its current one, while they are newer than `other`.

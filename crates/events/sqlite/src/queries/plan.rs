@@ -15,34 +15,22 @@
 //! A condition counts only if its optional index is complete (STORE-I01). Scans are merged newest first. Each
 //! event that a path yields is compared with the filter (STORE-F06), unless its row is enough (`proof.rs`).
 //!
-//! `look_up` serves the first three rows of the table, and `plan` the others. The terms are:
+//! [`look_up`](super::lookup::look_up) serves the first three rows of the table, and [`plan`] the others.
 //!
-//! - A *replaceable* kind has one event per author, and an *addressable* kind one per author and `d` tag. Those values
-//!   are the event's *address*.
-//! - The *tag index* finds events by 64-bit numbers, which the code calls "tags". They stand for tag values, authors
-//!   and ids, and optionally for *pairs* of a tag value and an author. The store's `secret` seeds the hashes in its
-//!   indexes, so that nobody can construct collisions.
-//! - The *memtable* has the newest rows of the tag index, and a process fills it on first use. A snapshot (`View`) is
-//!   *too old* for it if it has dropped rows that the snapshot does not see in the file yet. The query must then
-//!   continue in a newer snapshot.
-//! - A *feed* is the plan for many authors in the table above.
-//! - A `ScanSet` has the scans of a plan, each a `Path` with an upper bound of its rows. `Key::TOP` is no bound.
-//! - `Covers` says how much of a filter a plan's rows verify, and `cost` counts the work.
+//! A snapshot is *too old* for the memtable if that has dropped rows which the snapshot does not see in the file yet. The
+//! query must then continue in a newer snapshot.
 
 use std::borrow::Cow;
 
-use esker_db_sqlite::{Error, rusqlite::params};
-use esker_events_api::{Address, indexes::IndexStates};
-use esker_nostr::{Canonical, EventId, Filter, PublicKey, TagCondition, kind};
+use esker_db_sqlite::Error;
+use esker_events_api::indexes::IndexStates;
+use esker_nostr::{Filter, PublicKey, TagCondition, kind};
 
 use crate::{
-    damage,
     keys::{self, Key},
-    queries::index_scan::{Cost, IndexEntry, Path, Range},
-    queries::memtable_scan::{MemtableScan, Stale},
+    queries::index_scan::{Cost, Path, Range},
     queries::proof::Covers,
     queries::scan_set::ScanSet,
-    tag_index::Row,
     view::View,
 };
 
@@ -60,15 +48,13 @@ const FEED_AUTHORS: usize = 8;
 /// A filter with a higher limit is no feed. A relay asks for one event more than its largest limit.
 const FEED_LIMIT: u64 = 5001;
 /// The most addresses, or pairs of a tag value and an author, that are looked up one by one.
-const MAX_COMBINED_KEYS: usize = 1024;
-/// A filter with more addresses fills the memtable, which makes repeated queries cheaper.
-const ADDRESSES_WITHOUT_MEMTABLE: usize = 8;
+pub(super) const MAX_COMBINED_KEYS: usize = 1024;
 /// The growing limits up to which `smallest` counts the rows of alternative access paths. Each count is a *probe*.
 const PROBES: [usize; 3] = [32, 256, 2048];
 /// Looking up one tag in the index takes about as long as reading this many events.
 const EVENTS_PER_LOOKUP: usize = 3;
 
-/// Chooses the access path for a filter that can match something, and that cannot be [looked up](look_up).
+/// Chooses the access path for a filter that can match something, and that cannot be [looked up](super::lookup).
 /// Returns `None` if the snapshot is too old for the memtable.
 /// `wanted` is the number of events that the filter still needs.
 pub(crate) fn plan(
@@ -85,8 +71,7 @@ pub(crate) fn plan(
     } else {
         IndexStates::default()
     };
-    // `covered` is the filter without the conditions that have no complete index. It is borrowed if none was left
-    // out.
+    // `covered` is borrowed if no condition was left out.
     let covered = indexes.covered(filter);
     let is_whole = matches!(covered, Cow::Borrowed(_));
     let filter = &*covered;
@@ -120,16 +105,7 @@ pub(crate) fn plan(
     Ok(scans.map(Plan::Scans))
 }
 
-/// Returns the most addresses that are looked up for a filter: two for each author, within fixed bounds.
-///
-/// Apps ask for many articles with a list of authors and a list of `d` values. Few of those combinations exist, so
-/// beyond this limit it is cheaper to scan the rows of the `d` values or of the authors.
-fn most_addresses(filter: &Filter) -> usize {
-    let authors = filter.authors.as_ref().map_or(0, |authors| authors.len());
-    authors.saturating_mul(2).clamp(64, MAX_COMBINED_KEYS)
-}
-
-fn has_tags(filter: &Filter) -> bool {
+pub(super) fn has_tags(filter: &Filter) -> bool {
     !filter.tags.is_empty() || !filter.tags_all.is_empty()
 }
 
@@ -144,98 +120,6 @@ fn is_feed(authors: &[PublicKey], kinds: &[u16], wanted: u64) -> bool {
 /// The stored kinds below 20,000, which include all replaceable ones.
 pub(crate) const KINDS_BELOW_EPHEMERAL: &str =
     "SELECT kind FROM esker_event_kinds WHERE events > 0 AND kind < 20000";
-/// The events under the hash of an address.
-pub(crate) const ADDRESSES: &str = "
-    SELECT json, checksum, expires, esker_events.seq FROM esker_events_by_address JOIN esker_events USING (seq)
-    WHERE address = ?1";
-
-/// Finds the rows of a filter that names its events by id or by address, whatever their times. Returns `None` for any
-/// other filter, and `Some(Err(Stale))` if the snapshot is too old for the memtable.
-pub(crate) fn look_up(
-    view: &View<'_>,
-    filter: &Filter,
-    cost: &mut Cost,
-) -> Result<Option<Result<Vec<IndexEntry>, Stale>>, Error> {
-    if let Some(ids) = &filter.ids {
-        return by_ids(view, ids, cost).map(Some);
-    }
-
-    let addresses = Address::named_by(filter, most_addresses(filter))
-        .or_else(|| addresses_without_memtable(view, filter));
-    addresses
-        .map(|addresses| by_addresses(view, &addresses, cost).map(Ok))
-        .transpose()
-}
-
-/// The addresses of a few profiles or other replaceable events, while the memtable is incomplete. An app
-/// reads these first, and filling the memtable takes much longer than opening the store.
-fn addresses_without_memtable(view: &View<'_>, filter: &Filter) -> Option<Vec<Address>> {
-    let is_replaceable = filter
-        .kinds
-        .as_ref()?
-        .iter()
-        .all(|kind| kind::is_replaceable(*kind));
-    if !is_replaceable || has_tags(filter) || !view.is_memtable_behind() {
-        return None;
-    }
-    // `named_by` needs a `#d` condition, and the address of a replaceable event has an empty `d`.
-    Address::named_by(&filter.clone().tag('d', [""]), ADDRESSES_WITHOUT_MEMTABLE)
-}
-
-/// Finds the rows of ids: in the event cache, or else in the memtable and the file.
-fn by_ids(
-    view: &View<'_>,
-    ids: &[EventId],
-    cost: &mut Cost,
-) -> Result<Result<Vec<IndexEntry>, Stale>, Error> {
-    let mut found = Vec::new();
-    let mut unknown = Vec::new();
-    for &id in ids {
-        match view.known_key(id) {
-            Some(key) => found.push(key.into()),
-            None => unknown.push(keys::id(id)),
-        }
-    }
-
-    let Some(memtable) = MemtableScan::begin(view, unknown.clone(), None, Range::ALL, usize::MAX)? else {
-        return Ok(Err(Stale));
-    };
-    found.extend(memtable.into_buffered());
-
-    for tag in unknown {
-        cost.statements += 1;
-        let mut rows = view.runs()?.of_tag(Row::first_of(tag))?;
-        while let Some(row) = rows.next()? {
-            cost.rows += 1;
-            found.push(row.into());
-        }
-    }
-    Ok(Ok(found))
-}
-
-/// Finds the rows of the events with these addresses. It skips damaged events, and keeps the JSON of the others in the
-/// view, so that the query need not read it again.
-fn by_addresses(view: &View<'_>, addresses: &[Address], cost: &mut Cost) -> Result<Vec<IndexEntry>, Error> {
-    let mut statement = view.sql.prepare_cached(ADDRESSES)?;
-    let mut found = Vec::new();
-    for address in addresses {
-        cost.statements += 1;
-        let mut rows = statement.query(params![view.secret.address(address)])?;
-        while let Some(row) = rows.next()? {
-            cost.rows += 1;
-            cost.events += 1;
-
-            // The index of addresses has neither time nor id, so the key comes from the event.
-            let seq = row.get(3)?;
-            if let Some(json) = damage::intact(row, seq, view.damage()) {
-                found.push(Key::of(&Canonical::new(json), seq).into());
-                view.keep_prefetched(seq, row, json);
-            }
-        }
-    }
-    Ok(found)
-}
-
 /// Returns the tags of sorted authors. Authors that share their first 64 bits have the same tag, and are neighbours in
 /// the list, so `dedup` finds them.
 fn author_tags(authors: &[PublicKey]) -> Vec<i64> {
@@ -283,7 +167,7 @@ fn by_tags(
 
     for TagAccessPath {
         tags,
-        empty_d,
+        has_empty_d,
         covers,
     } in ways
     {
@@ -302,7 +186,7 @@ fn by_tags(
         else {
             return Ok(None);
         };
-        if empty_d {
+        if has_empty_d {
             scans.paths.extend(replaceable_paths(view, filter, cost)?);
         } else {
             scans.covers = covers;
@@ -317,7 +201,7 @@ fn by_tags(
 struct TagAccessPath {
     tags: Vec<i64>,
     /// True if one of the tags stands for an empty `d`, so that `replaceable_paths` must be scanned too.
-    empty_d: bool,
+    has_empty_d: bool,
     covers: Covers,
 }
 
@@ -352,7 +236,7 @@ fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<Ta
     let mut alternatives = Vec::new();
     let mut pairs = Vec::new();
     for (name, values) in conditions {
-        let empty_d = name == 'd' && values.iter().any(|value| value.is_empty());
+        let has_empty_d = name == 'd' && values.iter().any(|value| value.is_empty());
         let tags: Vec<i64> = values.iter().map(|value| view.secret.tag(name, value)).collect();
         // `LONG` stands for any tag name that is not one letter.
         if paired && name != TagCondition::LONG && tags.len() * authors.len() <= MAX_COMBINED_KEYS {
@@ -366,7 +250,7 @@ fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<Ta
                 .collect();
             pairs.push(TagAccessPath {
                 tags: combined,
-                empty_d: false,
+                has_empty_d: false,
                 covers: all_if(is_alone),
             });
         }
@@ -374,7 +258,7 @@ fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<Ta
         let covers = all_if(is_alone && filter.authors.is_none());
         alternatives.push(TagAccessPath {
             tags,
-            empty_d,
+            has_empty_d,
             covers,
         });
     }
@@ -392,7 +276,7 @@ fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<Ta
         };
         alternatives.push(TagAccessPath {
             tags: author_tags(authors),
-            empty_d: false,
+            has_empty_d: false,
             covers,
         });
     }

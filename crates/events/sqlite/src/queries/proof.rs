@@ -1,10 +1,7 @@
 //! Decides from an index row alone that its event matches a filter, so that a count need not read it (STORE-C03).
 //!
-//! An author's key in the index is only 64 bits of the public key. Each row therefore has a *mark*: 16 further,
-//! secret bits, which distinguish the authors that share a key.
-//!
-//! A filter's *reader*, if it has one, restricts access: it lists the private kinds, and the public keys whose events
-//! of those kinds the filter may return. A row that proves nothing may still match, but its event must be read.
+//! An author's key in the index is only 64 bits of the public key, so a row's [`Mark`] must agree too. A row that proves
+//! nothing may still match, but its event must be read.
 
 use esker_nostr::Filter;
 

@@ -6,7 +6,8 @@ use crate::{
     queries::{
         counting::{COUNT_KIND, COUNT_TIME},
         index_scan::{BY_KIND, BY_KIND_WITH_AUTHOR, BY_TIME},
-        plan::{ADDRESSES, KINDS_BELOW_EPHEMERAL},
+        lookup::ADDRESSES,
+        plan::KINDS_BELOW_EPHEMERAL,
         sinks::ID_REST,
     },
     sums::OF_KIND,

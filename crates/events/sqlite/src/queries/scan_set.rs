@@ -2,26 +2,19 @@
 //!
 //! The planner (`plan.rs`) builds a `ScanSet` for a filter. The query then merges the set's sources, newest first.
 //!
-//! - A *tag* is the 64-bit number under which the tag index has a tag value or an author.
-//! - A *key* (`Key`) is an event's position in an index. Newer events have higher keys, and `Key::TOP` is the highest.
-//! - A `Path` selects the rows that one scan reads. The tag index sorts a tag's rows by kind and then by key, so each
-//!   kind of a tag needs its own path.
-//! - A tag's *overview* tells which kinds it has. It lists all rows of each rare kind, and only the newest rows of each
-//!   frequent kind.
-//! - The tag index has its newest rows in memory, in the *memtable*, and all others in sorted *runs* in the file.
-//! - Each index has two *halves*. The events of rooms (NIP-29 groups) are indexed under times that are shifted far into
-//!   the past, so they lie below all public events.
+//! The tag index sorts a tag's rows by kind and then by key, so each kind of a tag needs its own [`Path`]. A tag's
+//! [overview](super::overview) tells which kinds it has.
 //!
-//! In the functions, `view` is the reader's snapshot, `kinds` are the filter's sorted kinds (`None` for any kind),
-//! `range` bounds the keys, and `cost` counts the work.
+//! In the functions, `kinds` are the filter's sorted kinds, or `None` for any kind.
 
 use esker_db_sqlite::Error;
 
 use crate::{
     keys::Key,
     queries::{
-        index_scan::{Cost, IndexEntry, IndexScan, Path, Range, USUAL_KINDS, overview},
+        index_scan::{Cost, IndexEntry, IndexScan, Path, Range},
         memtable_scan::MemtableScan,
+        overview::{USUAL_KINDS, overview},
         proof::Covers,
     },
     view::View,
@@ -78,7 +71,7 @@ impl ScanSet {
         let are_few = tags.len() <= FEW_TAGS;
         for tag in tags {
             // No row of this tag in the file has a higher key than `bound`.
-            let bound = view.runs()?.bound(tag)?;
+            let bound = view.segments()?.bound(tag)?;
             match kinds {
                 // The file has no row of this tag that is new enough.
                 _ if bound.time < range.since => {}

@@ -1,8 +1,6 @@
 //! Sinks consume a query's matches: they collect events, count them, or build an index-only result.
 //!
-//! An index-only result, an `Outline`, has the offsets (`seq`) of the matches, and optionally their positions (time
-//! and id) or a count of their distinct authors. Index rows usually have all of that, so the events need not be
-//! read. An `IndexEntry` is such a row, and a `View` is the snapshot of the store that the query reads.
+//! Index rows usually have all that an [`Outline`] needs, so the events need not be read for it.
 
 use bytes::Bytes;
 use esker_db_sqlite::Error;
@@ -81,7 +79,7 @@ pub(crate) struct OutlineSink {
 }
 
 impl OutlineSink {
-    /// The answer after a match was added.
+    /// The result of adding a match.
     fn taken(&self) -> Take {
         if self.outline.offsets.len() < self.most {
             Take::More
@@ -129,7 +127,6 @@ impl Sink for OutlineSink {
             } else {
                 sums::id(key.id_order, &id_rest)
             };
-            // The events of NIP-29 groups are indexed under a shifted time. `in_order` restores the real one.
             positions.push(Position {
                 created_at: key.in_order().time,
                 id,

@@ -1,11 +1,7 @@
 //! Packs the sorted rows of the tag index into blocks, and reads them back. This is part of the file format.
 //!
-//! A block is a blob that fits into one page of the database. A `Row` lists one event under one *tag*, which is the
-//! 64-bit key of a tag value, an author or an id. Rows compare by tag, kind and `Key`. The `Key` is the event's time,
-//! its `id_order` (the id's first 64 bits, inverted) and its `seq` (its offset in the change log).
-//!
-//! A row's *mark* is two bytes derived from the event's author, so that a count need not read the event. Only rows
-//! under an author have the *rest of the id*. Other rows have `NO_REST`, which is not stored.
+//! A block is a blob of [`Row`]s that fits into one page of the database. Only rows under an author have the rest of the
+//! id. Other rows have `NO_REST`, which is not stored.
 //!
 //! A block has rows in descending order, in a group for each tag and kind:
 //!
@@ -24,11 +20,11 @@ use crate::{
 };
 
 /// The size from which a block is full. With its last row, it still fits into one page of the file.
-const FULL: usize = 3_984;
+const FULL_BYTES: usize = 3_984;
 /// No block has more rows, because each takes at least twelve bytes.
-pub(super) const MOST_ROWS: usize = FULL / 12;
+pub(super) const MOST_ROWS: usize = FULL_BYTES / 12;
 /// The bytes of a group before its rows.
-const HEADER: usize = 12;
+const GROUP_HEADER_BYTES: usize = 12;
 /// The flag in a group's length for rows with marks. Only an older format lacks it.
 const HAS_MARKS: u16 = 1 << 15;
 /// The flag in a group's length for rows with the last 24 bytes of the id.
@@ -44,7 +40,7 @@ const ZERO: Key = Key {
 pub(super) fn pack(rows: &[Row], block: &mut Vec<u8>) -> usize {
     block.clear();
     let mut packed = 0;
-    while let Some(first) = rows.get(packed).filter(|_| block.len() < FULL) {
+    while let Some(first) = rows.get(packed).filter(|_| block.len() < FULL_BYTES) {
         block.extend(first.tag.to_be_bytes());
         block.extend(first.kind.to_be_bytes());
         block.extend([0; 2]);
@@ -66,7 +62,7 @@ pub(super) fn pack(rows: &[Row], block: &mut Vec<u8>) -> usize {
             push_distance(block, previous.seq, key.seq);
             previous = *key;
             packed += 1;
-            if block.len() >= FULL {
+            if block.len() >= FULL_BYTES {
                 break;
             }
         }
@@ -193,7 +189,7 @@ impl BlockDecoder {
     fn enter_group(&mut self) -> Result<(), Malformed> {
         if self.at >= self.group_end {
             // The header is the tag, the kind (`k`), and the length with its flags (`l`).
-            let [tag @ .., k0, k1, l0, l1] = self.take::<HEADER>()?;
+            let [tag @ .., k0, k1, l0, l1] = self.take::<GROUP_HEADER_BYTES>()?;
             self.row = Row::unmarked(i64::from_be_bytes(tag), u16::from_be_bytes([k0, k1]), ZERO);
             self.flags = u16::from_be_bytes([l0, l1]);
             self.group_end = self.at + usize::from(self.flags & !(HAS_MARKS | HAS_IDS));
@@ -328,7 +324,7 @@ mod tests {
         let (rows, mut block) = ((-100..100).rev().flat_map(of_tag).collect::<Vec<_>>(), Vec::new());
         for first in 0..300 {
             let packed = &rows[first..][..pack(&rows[first..], &mut block)];
-            assert!((FULL..=4_055).contains(&block.len()), "{}", block.len());
+            assert!((FULL_BYTES..=4_055).contains(&block.len()), "{}", block.len());
             assert_eq!(read(&block, &Row::FIRST).unwrap(), packed);
             assert_eq!(read(&block, &packed[50]).unwrap(), packed[50..]);
         }

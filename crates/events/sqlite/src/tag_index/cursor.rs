@@ -1,12 +1,8 @@
-//! Reads several runs of the tag index, an LSM tree, as one sequence in descending order: a k-way merge.
+//! Reads several segments of the tag index as one sequence in descending order: a k-way merge.
 //!
-//! A *run* is a sequence of rows in descending order of tag (a 64-bit number), kind and `Key`. A `Key` begins with the
-//! event's time, so within a *group* (one tag and kind) the newest row comes first.
-//!
-//! A run consists of *parts*, and a part of *blocks*. A block's *fence* is the leading fields of its last, and so
-//! lowest, row. A part's *directory* (`BlockIndex`) has the fences of its blocks and a Bloom filter of its tags, and
-//! `part.last` is the fence of its last block. A binary search of the fences finds the first block that reaches down
-//! to a row: among blocks with the fences 80, 50 and 20, a search for 60 begins in the second.
+//! A segment has its rows in descending order of tag, kind and [`Key`], so within a *group* (one tag and kind) the newest row
+//! comes first. A binary search of the [fences](FencePointer) in a part's [directory](BlockIndex) finds the first block
+//! that reaches down to a row: among blocks with the fences 80, 50 and 20, a search for 60 begins in the second.
 //!
 //! The cursor's position is its `ceiling`. Returning a row or seeking only lowers the ceiling, and the next read
 //! advances the sources that are above it.
@@ -20,21 +16,21 @@ use crate::{
     tag_index::{
         Row, block, damaged,
         part::{self, BlockIndex, FencePointer},
-        runs::{Parts, RunCache},
+        segments::{Parts, SegmentCache},
         unpacked::UnpackedCursor,
     },
 };
 
-/// A cursor over several runs. It only moves down, and returns a row once even if several runs have it.
+/// A cursor over several segments. It only moves down, and returns a row once even if several segments have it.
 pub(crate) struct MergeIterator<'c> {
     sql: &'c Connection,
-    cache: &'c RunCache,
+    cache: &'c SegmentCache,
     sources: Vec<RowSource>,
     /// The number of sources that were not read yet. They are `sources[..unread]`, and the last has the newest rows.
     unread: usize,
     /// Each source's current row and its index in `sources`, in ascending order of the rows. Unread and
     /// exhausted sources have no entry.
-    heads: Vec<(Row, usize)>,
+    current_rows: Vec<(Row, usize)>,
     /// The inclusive upper bound of the next row. `None` at the end.
     ceiling: Option<Row>,
     /// The lowest tag whose rows are returned.
@@ -43,14 +39,14 @@ pub(crate) struct MergeIterator<'c> {
 
 /// One input of the merge.
 enum RowSource {
-    Run(Run),
+    Segment(SegmentCursor),
     /// The plain table in which an older file format kept the index.
     Unpacked(UnpackedCursor),
 }
 
-/// The read position in one run.
-struct Run {
-    /// An upper bound of the times of the run's rows.
+/// The read position in one segment.
+struct SegmentCursor {
+    /// An upper bound of the times of the segment's rows.
     newest: i64,
     parts: Parts,
     /// The first block that may be read next, as the index of a part and of a block within it.
@@ -62,38 +58,38 @@ struct Run {
 }
 
 impl<'c> MergeIterator<'c> {
-    /// Creates a cursor from the row `first` down to the rows of `last_tag`. Each run comes with an upper bound of
-    /// its times, and the latest run must come first. `has_unpacked` adds the table of the older format.
+    /// Creates a cursor from the row `first` down to the rows of `last_tag`. Each segment comes with an upper bound of
+    /// its times, and the latest segment must come first. `has_unpacked` adds the table of the older format.
     pub(super) fn new<'r>(
         sql: &'c Connection,
-        cache: &'c RunCache,
-        runs: impl IntoIterator<Item = (i64, &'r Parts)>,
+        cache: &'c SegmentCache,
+        segments: impl IntoIterator<Item = (i64, &'r Parts)>,
         has_unpacked: bool,
         first: Row,
         last_tag: i64,
     ) -> Result<Self, Error> {
         let mut sources = Vec::new();
-        for (newest, parts) in runs {
+        for (newest, parts) in segments {
             // The rows of a tag begin in this part, if there are any.
             let number =
                 parts.partition_point(|part| part.last > FencePointer::of(&Row::first_of(first.tag)));
             let Some(part) = parts.get(number) else { continue };
 
             let directory = cache.directory(sql, part)?;
-            // The Bloom filter can rule out a run only if a single tag is wanted.
+            // The Bloom filter can rule out a segment only if a single tag is wanted.
             if first.tag != last_tag || directory.may_have(last_tag) {
-                let run = Run {
+                let segment = SegmentCursor {
                     newest,
                     parts: Arc::clone(parts),
                     next: (number, 0),
                     directory: Some((number, directory)),
                     block: None,
                 };
-                sources.push(RowSource::Run(run));
+                sources.push(RowSource::Segment(segment));
             }
         }
 
-        // Sources are started from the end, so the latest run goes there. The old table follows, as its times have
+        // Sources are started from the end, so the latest segment goes there. The old table follows, as its times have
         // no bound.
         sources.reverse();
         sources.extend(has_unpacked.then(|| RowSource::Unpacked(UnpackedCursor::default())));
@@ -101,7 +97,7 @@ impl<'c> MergeIterator<'c> {
             sql,
             cache,
             unread: sources.len(),
-            heads: Vec::with_capacity(sources.len()),
+            current_rows: Vec::with_capacity(sources.len()),
             sources,
             ceiling: Some(first),
             last_tag,
@@ -121,8 +117,8 @@ impl<'c> MergeIterator<'c> {
     /// An upper bound of the keys in the unread sources.
     fn unread_bound(&self) -> Option<Key> {
         Some(match self.sources[..self.unread].last()? {
-            RowSource::Run(run) => Key {
-                time: run.newest,
+            RowSource::Segment(segment) => Key {
+                time: segment.newest,
                 ..Key::TOP
             },
             RowSource::Unpacked(_) => Key::TOP,
@@ -132,28 +128,28 @@ impl<'c> MergeIterator<'c> {
     /// Returns the highest row that is not above the ceiling, and moves the ceiling below it.
     ///
     /// Without `is_lazy`, it first starts all unread sources. With it, they stay unread while the highest current row
-    /// is in the ceiling's group and newer than all of their rows. A query for the newest events then skips old runs.
+    /// is in the ceiling's group and newer than all of their rows. A query for the newest events then skips old segments.
     fn next_row(&mut self, is_lazy: bool) -> Result<Option<Row>, Error> {
         let Some(ceiling) = self.ceiling.filter(|ceiling| ceiling.tag >= self.last_tag) else {
             return Ok(None);
         };
 
         // Advances the sources whose current row was returned or skipped.
-        while let Some((_, number)) = self.heads.pop_if(|(row, _)| *row > ceiling) {
+        while let Some((_, number)) = self.current_rows.pop_if(|(row, _)| *row > ceiling) {
             self.advance(number, &ceiling)?;
         }
 
         // Starts the unread sources, the one with the newest rows first.
         while let Some(bound) = self.unread_bound() {
             let is_newer = |(row, _): &(Row, usize)| row.group() == ceiling.group() && row.key > bound;
-            if is_lazy && self.heads.last().is_some_and(is_newer) {
+            if is_lazy && self.current_rows.last().is_some_and(is_newer) {
                 break;
             }
             self.unread -= 1;
             self.advance(self.unread, &ceiling)?;
         }
 
-        let next = self.heads.last().map(|(row, _)| *row);
+        let next = self.current_rows.last().map(|(row, _)| *row);
         self.ceiling = next.and_then(Row::below);
         Ok(next)
     }
@@ -161,20 +157,20 @@ impl<'c> MergeIterator<'c> {
     /// Moves the source with this index to its next row that is not above `ceiling`.
     fn advance(&mut self, number: usize, ceiling: &Row) -> Result<(), Error> {
         let row = match &mut self.sources[number] {
-            RowSource::Run(run) => run.next(self.sql, self.cache, ceiling)?,
+            RowSource::Segment(segment) => segment.next(self.sql, self.cache, ceiling)?,
             RowSource::Unpacked(pages) => pages.next(self.sql, ceiling, self.last_tag)?,
         };
         if let Some(row) = row {
-            self.add_head(row, number);
+            self.add_current_row(row, number);
         }
         Ok(())
     }
 
-    /// Inserts a source's current row into `heads`, unless it is past `last_tag`.
-    fn add_head(&mut self, row: Row, number: usize) {
+    /// Inserts a source's current row into `current_rows`, unless it is past `last_tag`.
+    fn add_current_row(&mut self, row: Row, number: usize) {
         if row.tag >= self.last_tag {
-            let lower = self.heads.iter().rposition(|(other, _)| *other < row);
-            self.heads
+            let lower = self.current_rows.iter().rposition(|(other, _)| *other < row);
+            self.current_rows
                 .insert(lower.map_or(0, |lower| lower + 1), (row, number));
         }
     }
@@ -183,15 +179,15 @@ impl<'c> MergeIterator<'c> {
     ///
     /// `read` gets that block and the *runner-up*: the highest current row of the other sources, at which it must stop.
     /// It returns the last row that it has decoded, which becomes the source's current row and the result. The result
-    /// is `None`, and `read` is not called, if the source is not a run.
+    /// is `None`, and `read` is not called, if the source is not a segment.
     fn continue_in_block(
         &mut self,
         read: impl FnOnce(&mut block::BlockDecoder, Option<&Row>) -> Result<Row, block::Malformed>,
     ) -> Result<Option<Row>, Error> {
-        let Some((&(_, number), others)) = self.heads.split_last() else {
+        let Some((&(_, number), others)) = self.current_rows.split_last() else {
             return Ok(None);
         };
-        let RowSource::Run(Run {
+        let RowSource::Segment(SegmentCursor {
             block: Some((_, block)),
             ..
         }) = &mut self.sources[number]
@@ -200,8 +196,8 @@ impl<'c> MergeIterator<'c> {
         };
 
         let last = read(block, others.last().map(|(row, _)| row)).map_err(|_| damaged())?;
-        self.heads.pop();
-        self.add_head(last, number);
+        self.current_rows.pop();
+        self.add_current_row(last, number);
         Ok(Some(last))
     }
 
@@ -262,9 +258,9 @@ impl<'c> MergeIterator<'c> {
     }
 }
 
-impl Run {
+impl SegmentCursor {
     /// The next row that is not above `ceiling`.
-    fn next(&mut self, sql: &Connection, cache: &RunCache, ceiling: &Row) -> Result<Option<Row>, Error> {
+    fn next(&mut self, sql: &Connection, cache: &SegmentCache, ceiling: &Row) -> Result<Option<Row>, Error> {
         let wanted = FencePointer::of(ceiling);
         loop {
             // The current block is of use only if it reaches down to `ceiling`.
@@ -283,7 +279,7 @@ impl Run {
     fn read_block(
         &mut self,
         sql: &Connection,
-        cache: &RunCache,
+        cache: &SegmentCache,
         wanted: FencePointer,
     ) -> Result<bool, Error> {
         // Skips the parts that lie entirely above `wanted`. `max` keeps the position from moving backwards.

@@ -1,8 +1,6 @@
-//! Writes the unflushed rows to the file, as a new run of their shard.
+//! Writes the unflushed rows to the file, as a new segment of their shard.
 //!
-//! New rows of the tag index collect in memory, in the *memtable*. The index's key range is split into *shards*,
-//! and a *run* is a sorted sequence of one shard's rows. For each shard, `complete_to` is the event offset (`seq`)
-//! up to which the file has all rows. A flush writes the run and raises that offset in one transaction.
+//! A flush writes the segment and raises the shard's [`complete_to`](Shards::complete_to) in one transaction.
 
 use std::sync::Arc;
 
@@ -10,18 +8,16 @@ use esker_db_sqlite::{Error, Savepoint, rusqlite::Connection};
 
 use crate::{
     tag_index::{compaction::Compactor, shards::Shards},
-    writing::{EventWriter, added::Added},
+    writing::{SharedState, added::Added},
 };
 
-impl EventWriter {
+impl SharedState {
     /// Flushes shards in round-robin order, until it has written `most` shards or at least `due` rows.
     pub(crate) fn flush(&self, savepoint: &mut Savepoint<'_>, most: usize, due: usize) -> Result<(), Error> {
-        // This call makes the memtable catch up with the committed events. Its result is not needed.
         Added::of(savepoint, &self.memtable)?;
         let sql = savepoint.connection();
         let mut shards = Shards::read(sql)?;
         let mut compactor = self.compactor(sql)?;
-        // `least_inputs` is the number of runs from which a merge starts. It is higher while many events are loaded.
         compactor.least_inputs = self.memtable.bulk_load.least_inputs();
 
         let mut flushed = Vec::new();
@@ -36,7 +32,7 @@ impl EventWriter {
                 "a flush writes only rows that the file lacks, and all are within the new bound"
             );
 
-            // A run has its rows in descending order.
+            // A segment has its rows in descending order.
             rows.sort_unstable_by(|a, b| b.cmp(a));
             compactor.add(shard, &rows)?;
 
@@ -49,14 +45,14 @@ impl EventWriter {
         shards.write(sql)?;
         self.memtable.bulk_load.count(done);
 
-        // Readers need these rows in the memtable until the new runs are committed.
+        // Readers need these rows in the memtable until the new segments are committed.
         let memtable = Arc::clone(&self.memtable);
         savepoint.after_commit(move || memtable.flushed(flushed));
         Ok(())
     }
 
-    /// Returns a `Compactor`, which adds and merges runs on this connection.
+    /// Returns a `Compactor`, which adds and merges segments on this connection.
     pub(crate) fn compactor<'c>(&'c self, sql: &'c Connection) -> Result<Compactor<'c>, Error> {
-        Compactor::new(sql, &self.memtable.runs, self.options.clock.now())
+        Compactor::new(sql, &self.memtable.segments, self.options.clock.now())
     }
 }

@@ -1,21 +1,17 @@
 //! Caches the newest rows that the tag index has in the file for a tag or author, as far as queries have read them
 //! (STORE-F17).
 //!
-//! A row of the tag index links a *tag* (a 64-bit number that stands for a tag value or an author) and a kind to an
-//! event's `Key`. A `Key` is a sort key that begins with the event's time, so "below" means older, and a *scan* reads
-//! downwards. A row's *mark* is two bytes about the event's author, which this cache only passes on.
+//! A scan reads downwards, so "below" means older.
 //!
 //! The cache has two types of entries, each under an `i64` *cache key*:
 //!
 //! - A *head* has the newest rows of one tag and kind, without gaps, down to a `Key` called its *floor*.
 //! - An *overview* tells which kinds a tag has, and the newest row of each.
 //!
-//! A *shard* is a range of tags, and its *stamp* is a random number that changes whenever its rows in the file do.
-//! `Shards` has the stamps of one snapshot of the database. Each entry carries the stamp of its shard, and is valid for
-//! every snapshot with that stamp, even if other processes write.
+//! Each entry carries the *stamp* of its [shard](Shards), a random number that changes whenever the shard's rows in the
+//! file do. So it is valid for every snapshot with that stamp, even if other processes write.
 //!
-//! The index has two *halves*. Events of rooms (NIP-29) have their times shifted down, so that they sort below all
-//! public events. Each half has its own heads.
+//! Each half of the index has its own heads.
 
 use esker_events_api::{audience::Half, cache::Cache};
 
@@ -33,11 +29,11 @@ pub(crate) const LONG_HEAD: usize = 512;
 /// The fewest keys that a scan asks a head for at a time.
 const FEWEST_COPIED: usize = 8;
 /// The most keys that a scan copies from a head at a time.
-const COPIED: usize = 64;
+const MOST_COPIED: usize = 64;
 
 /// Consecutive keys of a scan.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Page {
+pub(crate) struct KeyPage {
     /// The keys with their marks, newest first.
     pub(crate) keys: Vec<(Key, Mark)>,
     /// All further keys are below this one.
@@ -47,7 +43,7 @@ pub(crate) struct Page {
 /// A row in the overview of a tag. An overview has all rows of the tag's rare kinds, and for each other kind
 /// the newest row in each half of the index. The rows of a head are stored in this form too.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Listed {
+pub(crate) struct CachedRow {
     pub(crate) key: Key,
     pub(crate) mark: Mark,
     pub(crate) kind: u16,
@@ -57,9 +53,9 @@ pub(crate) struct Listed {
 
 /// A row in the cache: the time, `id_order` and `seq` of its key, and a word with the mark, the kind and
 /// `has_more`.
-type Packed = [[u8; 8]; 4];
+type PackedRow = [[u8; 8]; 4];
 
-impl Listed {
+impl CachedRow {
     /// Returns `true` if the row is in the public half, which is above that of rooms.
     pub(crate) fn is_public(&self) -> bool {
         self.key > top_of_rooms()
@@ -71,7 +67,7 @@ impl Listed {
         range.below <= top_of_rooms() && self.is_public()
     }
 
-    fn pack(self) -> Packed {
+    fn pack(self) -> PackedRow {
         let Key { time, id_order, seq } = self.key;
         let [m0, m1] = self.mark.to_ne_bytes();
         let [k0, k1] = self.kind.to_ne_bytes();
@@ -84,7 +80,7 @@ impl Listed {
         ]
     }
 
-    fn unpack(&[key @ .., [m0, m1, k0, k1, has_more, ..]]: &Packed) -> Self {
+    fn unpack(&[key @ .., [m0, m1, k0, k1, has_more, ..]]: &PackedRow) -> Self {
         let [time, id_order, seq] = key.map(i64::from_ne_bytes);
         Self {
             key: Key { time, id_order, seq },
@@ -107,17 +103,17 @@ impl Heads {
     }
 
     /// Returns about `wanted` keys below `below`, if a cached head is valid for `shards` and reaches that
-    /// far. For example, a head with the keys 9, 7, 5 and the floor 4 answers `below` = 9 with the keys 7, 5 and the
-    /// floor 4. It has no answer for `below` = 4.
+    /// far. For example, a head with the keys 9, 7, 5 and the floor 4 serves `below` = 9 with the keys 7, 5 and the
+    /// floor 4. It has nothing for `below` = 4.
     pub(crate) fn page(
         &self,
         shards: &Shards,
         (tag, kind): (i64, u16),
         below: Key,
         wanted: usize,
-    ) -> Option<Page> {
-        let count = wanted.clamp(FEWEST_COPIED, COPIED);
-        let is_passed = |row: &Packed| Listed::unpack(row).key >= below;
+    ) -> Option<KeyPage> {
+        let count = wanted.clamp(FEWEST_COPIED, MOST_COPIED);
+        let is_passed = |row: &PackedRow| CachedRow::unpack(row).key >= below;
         self.0.read(head_key(tag, kind, below), |value| {
             let (rows, floor) = head(value, shards, tag).filter(|(_, floor)| *floor < below)?;
             // Skip the rows that the scan has already passed. Most scans begin at the first row, so test that one
@@ -127,7 +123,7 @@ impl Heads {
                 _ => rows,
             };
 
-            let copied = rows.iter().take(count).map(Listed::unpack);
+            let copied = rows.iter().take(count).map(CachedRow::unpack);
             let keys: Vec<_> = copied.map(|row| (row.key, row.mark)).collect();
             // If rows are left over, the page ends at its own last key instead of the head's floor.
             let floor = if rows.len() > count {
@@ -135,13 +131,19 @@ impl Heads {
             } else {
                 floor
             };
-            Some(Page { keys, floor })
+            Some(KeyPage { keys, floor })
         })
     }
 
     /// Appends a page, which was read below the key `below`, to its head. Returns `false` if that would leave a gap
     /// (there is no valid head whose floor is `below`), or if the head already has `LONG_HEAD` keys.
-    pub(crate) fn extend(&self, shards: &Shards, (tag, kind): (i64, u16), below: Key, page: &Page) -> bool {
+    pub(crate) fn extend(
+        &self,
+        shards: &Shards,
+        (tag, kind): (i64, u16),
+        below: Key,
+        page: &KeyPage,
+    ) -> bool {
         // A page from the top of a half begins a new head.
         let known = if below == Key::TOP || below == top_of_rooms() {
             Some(Vec::new())
@@ -155,7 +157,7 @@ impl Heads {
 
         // The page's floor becomes the head's floor, which is stored as a last row.
         for (key, mark) in page.keys.iter().copied().chain([(page.floor, UNMARKED)]) {
-            let row = Listed {
+            let row = CachedRow {
                 key,
                 mark,
                 kind,
@@ -168,9 +170,9 @@ impl Heads {
     }
 
     /// The overview in a snapshot with these shards, if it is known.
-    pub(crate) fn overview(&self, shards: &Shards, tag: i64) -> Option<Vec<Listed>> {
+    pub(crate) fn overview(&self, shards: &Shards, tag: i64) -> Option<Vec<CachedRow>> {
         self.0.read(overview_key(tag), |value| {
-            Some(rows(value, shards, tag)?.iter().map(Listed::unpack).collect())
+            Some(rows(value, shards, tag)?.iter().map(CachedRow::unpack).collect())
         })
     }
 
@@ -187,7 +189,7 @@ impl Heads {
         self.0.read(overview_key(tag), |value| {
             // Find the time of the newest matching row. Without one, the bound is below all rows.
             let mut time = i64::MIN;
-            for row in rows(value, shards, tag)?.iter().map(Listed::unpack) {
+            for row in rows(value, shards, tag)?.iter().map(CachedRow::unpack) {
                 if row.key.time > time && is_asked(row.kind) && !row.is_in_higher_half(range) {
                     time = row.key.time;
                 }
@@ -198,13 +200,13 @@ impl Heads {
     }
 
     /// Keeps an overview that was read from a snapshot with these shards.
-    pub(crate) fn keep_overview(&self, shards: &Shards, tag: i64, overview: &[Listed]) {
-        let rows: Vec<_> = overview.iter().copied().map(Listed::pack).collect();
+    pub(crate) fn keep_overview(&self, shards: &Shards, tag: i64, overview: &[CachedRow]) {
+        let rows: Vec<_> = overview.iter().copied().map(CachedRow::pack).collect();
         self.keep(overview_key(tag), shards, tag, &rows);
     }
 
     /// Offers an entry to the cache under the cache key `key`. A full cache may decline it.
-    fn keep(&self, key: i64, shards: &Shards, tag: i64, rows: &[Packed]) {
+    fn keep(&self, key: i64, shards: &Shards, tag: i64, rows: &[PackedRow]) {
         let rows = rows.as_flattened().as_flattened();
         self.0.offer(key, &[label(shards, tag).as_flattened(), rows]);
     }
@@ -236,7 +238,7 @@ fn label(shards: &Shards, tag: i64) -> [[u8; 8]; 2] {
 }
 
 /// The rows of a value in the cache, if its label matches this tag and snapshot.
-fn rows<'v>(value: &'v [u8], shards: &Shards, tag: i64) -> Option<&'v [Packed]> {
+fn rows<'v>(value: &'v [u8], shards: &Shards, tag: i64) -> Option<&'v [PackedRow]> {
     // Split the bytes into words of eight, strip the label, and group the remaining words into rows of four.
     Some(
         value
@@ -249,9 +251,9 @@ fn rows<'v>(value: &'v [u8], shards: &Shards, tag: i64) -> Option<&'v [Packed]> 
 }
 
 /// Splits a cached head into its rows and its floor, if it is valid for this tag and snapshot.
-fn head<'v>(value: &'v [u8], shards: &Shards, tag: i64) -> Option<(&'v [Packed], Key)> {
+fn head<'v>(value: &'v [u8], shards: &Shards, tag: i64) -> Option<(&'v [PackedRow], Key)> {
     let (floor, rows) = rows(value, shards, tag)?.split_last()?;
-    Some((rows, Listed::unpack(floor).key))
+    Some((rows, CachedRow::unpack(floor).key))
 }
 
 #[cfg(test)]
@@ -270,8 +272,8 @@ mod tests {
         }
     }
 
-    fn page(times: Range<i64>) -> Page {
-        Page {
+    fn page(times: Range<i64>) -> KeyPage {
+        KeyPage {
             floor: key(times.start),
             keys: times.rev().map(|time| (key(time), 258)).collect(),
         }
@@ -304,15 +306,15 @@ mod tests {
 
     #[test]
     fn store_f17_a_page_has_the_floor_of_its_head_only_if_no_row_is_left() {
-        let copied = i64::try_from(COPIED).unwrap();
+        let copied = i64::try_from(MOST_COPIED).unwrap();
         for (rows, first, floor) in [(copied - 1, 0, -9), (copied, 0, -9), (copied + 1, 1, 1)] {
             let (shards, heads) = heads();
-            let head = Page {
+            let head = KeyPage {
                 floor: key(-9),
                 ..page(0..rows)
             };
             assert!(heads.extend(&shards, PATH, Key::TOP, &head));
-            let expected = Page {
+            let expected = KeyPage {
                 floor: key(floor),
                 ..page(first..rows)
             };
@@ -346,7 +348,7 @@ mod tests {
                 .map(|key| key.time)
         };
         assert_eq!(bound(None, Half::Public, 99), None);
-        let overview = [(7, 20), (7, in_room(40)), (1, 30)].map(|(kind, time)| Listed {
+        let overview = [(7, 20), (7, in_room(40)), (1, 30)].map(|(kind, time)| CachedRow {
             key: key(time),
             mark: UNMARKED,
             kind,

@@ -1,14 +1,7 @@
 //! Checks that the tag index can be searched (STORE-K06), and repairs some kinds of damage.
 //!
-//! The *tag index* is an LSM tree inside the SQLite file. It has a row for each indexed value of an event, under a
-//! 64-bit key (`row.tag`). A *shard* (`slice` in SQL) is a range of these keys, and a *run* is a sequence of one
-//! shard's rows in descending order. A run consists of *parts*, and a part of consecutively numbered *blocks* of rows.
-//!
-//! A look-up trusts a part's Bloom filter, its *fence pointers* (the leading fields of each block's last row), and the
-//! newest event time that is recorded for the run. If any is wrong, it silently misses rows.
-//!
-//! A *merge* combines runs in several steps, and drops the rows of the events that are marked as removed. Its new run
-//! has the state `building` until it ends. An `obsolete` run is no longer read.
+//! A look-up trusts a part's Bloom filter, its fence pointers, and the newest event time that is recorded for the segment. If
+//! any is wrong, it silently misses rows.
 
 use esker_db_sqlite::{
     Error,
@@ -22,7 +15,7 @@ use crate::tag_index::{
     shards::shard_of,
 };
 
-/// Deletes the parts that belong to no run, and the blocks that belong to no part.
+/// Deletes the parts that belong to no segment, and the blocks that belong to no part.
 ///
 /// The subquery finds the end of the last part that begins at or before a block. A block from that end on has no part.
 const ORPHANS: &str = "
@@ -30,17 +23,17 @@ const ORPHANS: &str = "
     DELETE FROM esker_tag_blocks WHERE block >= coalesce(
         (SELECT first_block + blocks FROM esker_tag_parts WHERE first_block <= block ORDER BY first_block DESC LIMIT 1), 0)";
 
-/// Returns the id, the state, the number of rows and the newest event time of each run of a shard.
-fn runs(sql: &Connection, shard: usize) -> Result<Vec<(i64, String, usize, i64)>, Error> {
+/// Returns the id, the state, the number of rows and the newest event time of each segment of a shard.
+fn segments(sql: &Connection, shard: usize) -> Result<Vec<(i64, String, usize, i64)>, Error> {
     let mut statement =
         sql.prepare_cached("SELECT run, state, rows, newest FROM esker_tag_runs WHERE slice = ?1")?;
-    let runs = statement.query_map([shard], |row: &rusqlite::Row<'_>| row.try_into())?;
-    Ok(runs.collect::<Result<_, _>>()?)
+    let segments = statement.query_map([shard], |row: &rusqlite::Row<'_>| row.try_into())?;
+    Ok(segments.collect::<Result<_, _>>()?)
 }
 
-/// Returns `true` if a look-up finds every row that the runs of a shard should have.
+/// Returns `true` if a look-up finds every row that the segments of a shard should have.
 pub(crate) fn is_sound(sql: &Connection, shard: usize) -> Result<bool, Error> {
-    for (run, _, expected, newest) in runs(sql, shard)?
+    for (segment, _, expected, newest) in segments(sql, shard)?
         .into_iter()
         .filter(|(_, state, ..)| state != "obsolete")
     {
@@ -48,7 +41,7 @@ pub(crate) fn is_sound(sql: &Connection, shard: usize) -> Result<bool, Error> {
         // The highest value that the next row may have, or `None` if no row can follow. It begins as the highest
         // possible row, and each row lowers it to just below itself, because rows must descend.
         let mut upper_bound = Some(Row::FIRST);
-        for part in part::list(sql, run)? {
+        for part in part::list(sql, segment)? {
             let Some(rows) = sound_rows(sql, &part)? else {
                 return Ok(false);
             };
@@ -71,7 +64,6 @@ pub(crate) fn is_sound(sql: &Connection, shard: usize) -> Result<bool, Error> {
 /// Reads the rows of a part. Returns `None` if a block is unreadable, or if the part's fence pointers or its Bloom
 /// filter would hide a row.
 fn sound_rows(sql: &Connection, part: &Part) -> Result<Option<Vec<Row>>, Error> {
-    // `true` reads the Bloom filter too.
     let directory = BlockIndex::read(sql, part, true)?;
     let mut rows = Vec::new();
     let mut fences = Vec::new();
@@ -86,7 +78,7 @@ fn sound_rows(sql: &Connection, part: &Part) -> Result<Option<Vec<Row>>, Error> 
     Ok(Some(rows).filter(|rows| fences_match && rows.iter().all(|row| directory.may_have(row.tag))))
 }
 
-/// Returns `true` if a part names a run that does not exist. A new run could get that number, and so inherit the
+/// Returns `true` if a part names a segment that does not exist. A new segment could get that number, and so inherit the
 /// part.
 pub(crate) fn has_orphans(sql: &Connection) -> Result<bool, Error> {
     Ok(sql
@@ -94,15 +86,15 @@ pub(crate) fn has_orphans(sql: &Connection) -> Result<bool, Error> {
         .exists([])?)
 }
 
-/// Deletes the parts and blocks that damage has cut off from their runs.
+/// Deletes the parts and blocks that damage has cut off from their segments.
 pub(crate) fn delete_orphans(sql: &Connection) -> Result<(), Error> {
     Ok(sql.execute_batch(ORPHANS)?)
 }
 
-/// Unmarks a stored event that is wrongly marked as removed. `seq` is the event's offset in the store. Unfinished
-/// merges begin again, because they may have dropped its rows already.
+/// Unmarks a stored event that is wrongly marked as removed. Unfinished merges begin again, because they may have dropped
+/// its rows already.
 pub(crate) fn keep_rows(sql: &Connection, seq: i64) -> Result<(), Error> {
-    // Discard each half-built run with the position of its merge (`rest`), and detach the input runs from it
+    // Discard each half-built segment with the position of its merge (`rest`), and detach the input segments from it
     // (`output`).
     sql.execute_batch(
         "UPDATE esker_tag_runs SET state = 'obsolete', rest = NULL WHERE state = 'building';

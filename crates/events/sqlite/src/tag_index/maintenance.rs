@@ -1,17 +1,10 @@
 //! Background compaction of the tag index: finishes merges, and purges the rows of removed events
 //! (STORE-K10).
 //!
-//! The tag index is an LSM tree. It is split into *shards* (`slice` in SQL), each with several sorted *runs* of rows.
+//! A *purge* merges all segments of a shard, because the rows of a removed event stay until a merge drops them. A segment
+//! records the time at which it `began`, and `clean_to`, the offset up to which it reflects removals.
 //!
-//! - A *merge*, or *compaction*, writes a `building` run from `live` ones, which then become `obsolete` and are deleted
-//!   later. It proceeds in steps, over several commits. A `Compactor` does this work within one write.
-//! - A *purge* merges all runs of a shard, because the rows of a removed event stay until a merge drops them.
-//! - A run records the time at which it `began`, and `clean_to`, the offset (position in the change log) up to which it
-//!   reflects removals.
-//! - The `CompactionStrategy` decides from the sizes of a shard's runs whether a merge is due. `Lazy` rewrites fewer
-//!   rows, and `Eager` leaves fewer runs to read.
-//!
-//! This work runs at the end of a bulk load, and in each *sweep*, the periodic call of `delete_expired`.
+//! This work is done at the end of a bulk load, and in each sweep.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
@@ -32,11 +25,11 @@ use crate::{
     },
 };
 
-/// The age in seconds at which a run is rewritten, if it may have rows of removed events.
+/// The age in seconds at which a segment is rewritten, if it may have rows of removed events.
 pub(crate) const PURGE_AFTER: i64 = 86_400;
 /// The most rows that a sweep rewrites. A large index would otherwise keep the disk busy for minutes.
 pub(crate) const SWEEP_ROWS: usize = 16 * PART_ROWS;
-/// The least number of rows that a commit counts against the budget of `run_tasks`, to account for its fixed cost.
+/// The least number of rows that a commit counts against the budget of `perform_tasks`, to account for its fixed cost.
 const COMMIT_COST: usize = 1_024;
 /// The number of workers that share the shards at the end of a bulk load. Several are needed to keep both the
 /// readers and the writer busy.
@@ -46,10 +39,10 @@ const WORKERS: usize = 4;
 /// up to which it has dropped removals, counts too.
 const LAST_REMOVAL: &str = "SELECT max(forgotten_to, coalesce((SELECT max(seq) FROM esker_event_removals), 0)) FROM esker_event_store";
 
-/// Returns the most urgent task among the shards that `includes` selects. The order is: getting rid of an old run,
-/// continuing a merge, starting a merge, and deleting an obsolete run.
+/// Returns the most urgent task among the shards that `includes` selects. The order is: getting rid of an old segment,
+/// continuing a merge, starting a merge, and deleting an obsolete segment.
 ///
-/// A run is *old* if it began at the time `began` or earlier, and does not reflect the removals up to the offset
+/// A segment is *old* if it began at the time `began` or earlier, and does not reflect the removals up to the offset
 /// `removed_to`.
 pub(super) fn next_task(
     sql: &Connection,
@@ -63,33 +56,33 @@ pub(super) fn next_task(
     )?;
     let mut found = statement.query([began, removed_to])?;
 
-    // The shard and the number of rows of each live run.
+    // The shard and the number of rows of each live segment.
     let mut sizes = Vec::<(usize, usize)>::new();
     let mut building = None;
     let mut delete = None;
     while let Some(row) = found.next()? {
-        let (run, shard, state, rows, is_old): (_, _, String, _, bool) = row.try_into()?;
+        let (segment, shard, state, rows, is_old): (_, _, String, _, bool) = row.try_into()?;
         // Purges come first, because a busy store always has merges.
         match state.as_str() {
             _ if !includes(shard) => {}
             "building" | "live" if is_old => return Ok(Some(MaintenanceTask::Purge { shard })),
             "building" => building = Some(MaintenanceTask::Compaction { shard, policy }),
             "live" => sizes.push((shard, rows)),
-            // The remaining runs are obsolete. An old one may still hold rows of removed events.
-            _ if is_old => return Ok(Some(MaintenanceTask::Delete { run })),
-            _ => delete = Some(MaintenanceTask::Delete { run }),
+            // The remaining segments are obsolete. An old one may still hold rows of removed events.
+            _ if is_old => return Ok(Some(MaintenanceTask::Delete { segment })),
+            _ => delete = Some(MaintenanceTask::Delete { segment }),
         }
     }
 
-    // `due` takes the sizes of a shard's runs in ascending order, and returns how many of them should be merged.
+    // `due` takes the sizes of a shard's segments in ascending order, and returns how many of them should be merged.
     sizes.sort_unstable();
-    let merge = sizes.chunk_by(|a, b| a.0 == b.0).find_map(|runs| {
-        let shard = runs[0].0;
-        (policy.due(shard, runs.iter().map(|(_, rows)| *rows)) > 0)
+    let merge = sizes.chunk_by(|a, b| a.0 == b.0).find_map(|segments| {
+        let shard = segments[0].0;
+        (policy.due(shard, segments.iter().map(|(_, rows)| *rows)) > 0)
             .then_some(MaintenanceTask::Compaction { shard, policy })
     });
 
-    // A merge reuses the pages of obsolete runs, which is cheaper than deleting them first.
+    // A merge reuses the pages of obsolete segments, which is cheaper than deleting them first.
     Ok(building.or(merge).or(delete))
 }
 
@@ -98,19 +91,18 @@ impl SqliteStore {
     /// [`end_bulk_load`](Self::end_bulk_load). If that is never called, sweeps and the inserts of other
     /// handles catch up (STORE-K09).
     pub fn begin_bulk_load(&self) {
-        self.writer.memtable.bulk_load.begin();
+        self.shared.memtable.bulk_load.begin();
     }
 
-    /// Runs the merges that a bulk load has deferred. The work is proportional to the load, whatever the size
-    /// of the store. Obsolete runs are left to sweeps, because another load can reuse their pages, which is
+    /// Performs the merges that a bulk load has deferred. The work is proportional to the load, whatever the size
+    /// of the store. Obsolete segments are left to sweeps, because another load can reuse their pages, which is
     /// cheaper than deleting them.
     pub async fn end_bulk_load(&self) -> Result<(), esker_events_api::Error> {
-        // `end` returns the number of rows that the load has flushed. Merges may rewrite `EFFORT` rows for each.
-        let rows = self.writer.memtable.bulk_load.end().saturating_mul(EFFORT);
+        let rows = self.shared.memtable.bulk_load.end().saturating_mul(EFFORT);
         let budget = AtomicUsize::new(rows);
         let worker = |number| {
             let due = move |sql: &Connection| {
-                // With both bounds at `i64::MIN`, no run is due for a purge.
+                // With both bounds at `i64::MIN`, no segment is due for a purge.
                 let task = next_task(
                     sql,
                     |shard| shard % WORKERS == number,
@@ -120,7 +112,7 @@ impl SqliteStore {
                 )?;
                 Ok(task.filter(|task| matches!(task, MaintenanceTask::Compaction { .. })))
             };
-            self.run_tasks(due, &budget)
+            self.perform_tasks(due, &budget)
         };
 
         try_join_all((0..WORKERS).map(worker))
@@ -129,7 +121,7 @@ impl SqliteStore {
             .map_err(error)
     }
 
-    /// Finishes merges, and purges the rows of removed events from the runs that were begun at the time `began` or
+    /// Finishes merges, and purges the rows of removed events from the segments that were begun at the time `began` or
     /// earlier. It stops after it has rewritten about `rows` rows.
     pub(crate) async fn purge_tag_rows(&self, began: i64, rows: usize) -> Result<(), Error> {
         let last_removal = |snapshot: &mut Snapshot<'_>| {
@@ -143,11 +135,11 @@ impl SqliteStore {
 
         let due =
             move |sql: &Connection| next_task(sql, |_| true, CompactionStrategy::Eager, began, removed_to);
-        self.run_tasks(due, &AtomicUsize::new(rows)).await
+        self.perform_tasks(due, &AtomicUsize::new(rows)).await
     }
 
     /// Performs the tasks that `due` returns, until there are none or `budget`, in rows, is spent.
-    async fn run_tasks(
+    async fn perform_tasks(
         &self,
         due: impl Fn(&Connection) -> Result<Option<MaintenanceTask>, Error> + Copy + Send + 'static,
         budget: &AtomicUsize,
@@ -156,11 +148,11 @@ impl SqliteStore {
         let mut known = CachedBits::default();
         while budget.load(Relaxed) > 0 {
             // A reader thread prepares the next step of a merge, to take that work off the database's single writer
-            // thread. `self.writer` is not that thread, but the store's shared state, which creates compactors.
-            let writer = self.writer.clone();
+            // thread.
+            let shared = self.shared.clone();
             let prepare = move |snapshot: &mut Snapshot<'_>| {
                 let sql = snapshot.connection();
-                let step = due(sql)?.map(|task| writer.compactor(sql)?.prepare(task, &mut known));
+                let step = due(sql)?.map(|task| shared.compactor(sql)?.prepare(task, &mut known));
                 Ok::<_, Error>(step.transpose()?.map(|step| (step, known)))
             };
             // The result is `None` if no task is due. `step` is `None` if the task has no merge under way.
@@ -186,15 +178,15 @@ impl SqliteStore {
         Ok(())
     }
 
-    /// Runs `work` with a `Compactor`, through which it can change the runs, in a database write of its own.
+    /// Calls `work` with a `Compactor`, through which it can change the segments, in a database write of its own.
     pub(crate) async fn merge<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Compactor<'_>, &Connection) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let writer = self.writer.clone();
+        let shared = self.shared.clone();
         let write = move |savepoint: &mut Savepoint<'_>| {
             let sql = savepoint.connection();
-            work(&mut writer.compactor(sql)?, sql)
+            work(&mut shared.compactor(sql)?, sql)
         };
         // Other writes wait for a checkpoint, and merges change many pages, so keep the write-ahead log short.
         self.database.checkpoint_early();

@@ -1,12 +1,7 @@
 //! The data structures of the memtable. The fields that an event's rows share are stored once, in [`Events`].
 //!
-//! The tag index finds events by a *tag*: a 64-bit number that stands for a Nostr tag, an author or an id. An event has
-//! one *row* for each such tag. The *memtable* holds the rows that are not flushed to the file yet. It has a hash table
-//! for each *shard*, which is a range of tags.
-//!
-//! A `Key` is an event's sort key: its time, the start of its id, and its `seq`. A newer time gives a greater key.
-//! `seq` is the event's offset, assigned in commit order, so it need not follow the order of the times. A row's *mark*
-//! is two bytes about the event's author, which this file only passes on.
+//! The memtable has a hash table for each shard. Events enter it in the order of their offsets, which need not be that of
+//! their times.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -101,8 +96,13 @@ impl NewestRows {
         last: i64,
         events: &Events,
     ) {
-        for &(event, kind, mark) in rows.iter().rev().filter(|(_, kind, _)| kinds.contains(*kind)) {
-            let (event, latest) = events.get(event);
+        for &Posting {
+            event_number,
+            kind,
+            mark,
+        } in rows.iter().rev().filter(|row| kinds.contains(row.kind))
+        {
+            let (event, latest) = events.get(event_number);
             // Neither this event nor any earlier one reaches the floor.
             if *latest < self.floor.time {
                 break;
@@ -131,8 +131,13 @@ impl NewestRows {
     }
 }
 
-/// A row of a tag: the number of its event, the kind, and the mark.
-pub(crate) type Posting = (u32, u16, Mark);
+/// A row of a tag.
+#[derive(Debug)]
+pub(crate) struct Posting {
+    event_number: u32,
+    kind: u16,
+    mark: Mark,
+}
 
 /// The kinds of a query. A busy author has thousands of unflushed rows, and the bit mask rules out most of
 /// them without a search.
@@ -175,10 +180,11 @@ impl ShardMemtable {
 
     /// Adds a row of the newest event. `event` is the number that `Events::push` has returned for it.
     pub(crate) fn add(&mut self, row: Row, event: u32) {
-        self.tags
-            .entry(row.tag)
-            .or_default()
-            .push((event, row.kind, row.mark));
+        self.tags.entry(row.tag).or_default().push(Posting {
+            event_number: event,
+            kind: row.kind,
+            mark: row.mark,
+        });
         self.len += 1;
     }
 
@@ -191,7 +197,7 @@ impl ShardMemtable {
     pub(crate) fn seqs(&self, tag: i64, events: &Events) -> Vec<i64> {
         self.of(tag)
             .iter()
-            .map(|(event, ..)| events.get(*event).0.key.seq)
+            .map(|row| events.get(row.event_number).0.key.seq)
             .collect()
     }
 
@@ -199,8 +205,13 @@ impl ShardMemtable {
     pub(crate) fn after(&self, seq: i64, events: &Events) -> Vec<Row> {
         let mut found = Vec::with_capacity(self.len);
         for (&tag, rows) in &self.tags {
-            for &(event, kind, mark) in rows {
-                let (event, _) = events.get(event);
+            for &Posting {
+                event_number,
+                kind,
+                mark,
+            } in rows
+            {
+                let (event, _) = events.get(event_number);
                 if event.key.seq > seq {
                     found.push(event.row(tag, kind, mark));
                 }
@@ -217,7 +228,7 @@ impl ShardMemtable {
 
         self.dropped_up_to = seq;
         self.tags.retain(|_, rows| {
-            rows.retain(|(event, ..)| events.get(*event).0.key.seq > seq);
+            rows.retain(|row| events.get(row.event_number).0.key.seq > seq);
             !rows.is_empty()
         });
 

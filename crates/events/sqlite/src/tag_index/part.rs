@@ -1,14 +1,9 @@
-//! A part of a run: the blocks that one write has added, and the directory that finds a row among them. This
+//! A part of a segment: the blocks that one write has added, and the directory that finds a row among them. This
 //! is part of the file format.
 //!
-//! The tag index is an LSM tree that finds events by *tag*: a 64-bit key for a tag value, an author or an id. Its range
-//! of tags is split into *shards*. A *run* is a sequence of one shard's rows, in descending order of tag, kind and
-//! time. A *block* packs about a page of rows, and a part's blocks have consecutive numbers. The *directory*,
-//! `BlockIndex`, has a Bloom filter of the part's tags, and a *fence* for each block, by which a binary search finds
-//! the block of a row.
-//!
-//! The events of *rooms* (NIP-29 groups) are indexed under a time that is shifted far into the past. They therefore
-//! sort below the *public* events of the same tag and kind, and the two groups are called the *halves* of the index.
+//! A [block] packs about a page of rows, and a part's blocks have consecutive numbers. The *directory*, [`BlockIndex`], has
+//! a Bloom filter of the part's tags, and a [fence](FencePointer) for each block, by which a binary search finds the block
+//! of a row.
 
 use std::ops::Range;
 
@@ -28,7 +23,7 @@ use crate::{
 /// The most rows of a part.
 pub(super) const PART_ROWS: usize = 65_536;
 /// The bits of a Bloom filter for each tag. With `PROBES`, one absent tag in 50 passes.
-const BITS: usize = 10;
+const FILTER_BITS_PER_TAG: usize = 10;
 /// The number of bits that a tag sets, all in one word.
 const PROBES: u32 = 5;
 
@@ -89,8 +84,8 @@ pub(super) struct Part {
     pub(super) stamp: i64,
     /// The fence pointer of the part's last block.
     pub(super) last: FencePointer,
-    /// The number of blocks in the whole run.
-    pub(super) run_blocks: u64,
+    /// The number of blocks in the whole segment.
+    pub(super) segment_blocks: u64,
 }
 
 impl Part {
@@ -163,8 +158,8 @@ fn probe(tag: i64, words: usize) -> (usize, u64) {
     )
 }
 
-/// The parts of a run, in the order of their rows.
-pub(super) fn list(sql: &Connection, run: i64) -> Result<Vec<Part>, Error> {
+/// The parts of a segment, in the order of their rows.
+pub(super) fn list(sql: &Connection, segment: i64) -> Result<Vec<Part>, Error> {
     let mut statement = sql.prepare_cached(
         "SELECT first_block, first_block + blocks, stamp, last, \
          (SELECT max(sum(blocks), 0) FROM esker_tag_parts WHERE run = ?1) FROM esker_tag_parts WHERE run = ?1 ORDER BY first_block",
@@ -174,10 +169,10 @@ pub(super) fn list(sql: &Connection, run: i64) -> Result<Vec<Part>, Error> {
             blocks: row.get(0)?..row.get(1)?,
             stamp: row.get(2)?,
             last: FencePointer::from_bytes(blob(row, 3)?).ok_or_else(damaged)?,
-            run_blocks: row.get(4)?,
+            segment_blocks: row.get(4)?,
         })
     };
-    statement.query_and_then([run], part)?.collect()
+    statement.query_and_then([segment], part)?.collect()
 }
 
 /// A block of the file, if it is there.
@@ -204,7 +199,7 @@ const NEXT_BLOCK: &str = "SELECT 1 + max(coalesce((SELECT max(block) FROM esker_
 
 /// A part that is not in the file yet.
 #[derive(Default)]
-pub(super) struct Packed {
+pub(super) struct PartBuilder {
     pub(super) blocks: Vec<Vec<u8>>,
     pub(super) rows: usize,
     /// The fence of each block.
@@ -215,7 +210,7 @@ pub(super) struct Packed {
     newest: Option<i64>,
 }
 
-impl Packed {
+impl PartBuilder {
     /// Packs rows from the start of `rows` into blocks, and returns how many it has packed. Unless `are_last` is set,
     /// it leaves a remainder that might not fill a block, which the caller passes again with the next rows.
     pub(super) fn add(&mut self, rows: &[Row], are_last: bool) -> usize {
@@ -238,8 +233,8 @@ impl Packed {
         done
     }
 
-    /// Writes the part at the end of a run, unless the part is empty.
-    pub(super) fn append(self, sql: &Connection, run: i64) -> Result<(), Error> {
+    /// Writes the part at the end of a segment, unless the part is empty.
+    pub(super) fn append(self, sql: &Connection, segment: i64) -> Result<(), Error> {
         let Self {
             blocks,
             fences,
@@ -264,16 +259,16 @@ impl Packed {
             "INSERT INTO esker_tag_parts (first_block, blocks, run, stamp, last, fences, filter) \
              VALUES (?1, ?2, ?3, random(), ?4, ?5, ?6)",
         )?
-        .execute(params![first, blocks.len(), run, last, fences, filter(&tags)])?;
+        .execute(params![first, blocks.len(), segment, last, fences, filter(&tags)])?;
         sql.prepare_cached("UPDATE esker_tag_runs SET newest = max(newest, ?2) WHERE run = ?1")?
-            .execute(params![run, newest])?;
+            .execute(params![segment, newest])?;
         Ok(())
     }
 }
 
 /// Builds the stored form of a Bloom filter.
 fn filter(tags: &[i64]) -> Vec<u8> {
-    let mut words = vec![0_u64; (tags.len() * BITS).div_ceil(64)];
+    let mut words = vec![0_u64; (tags.len() * FILTER_BITS_PER_TAG).div_ceil(64)];
     for &tag in tags {
         let (word, bits) = probe(tag, words.len());
         words[word] |= bits;
@@ -331,7 +326,8 @@ mod tests {
                 )
             })
             .collect();
-        let (mut whole, mut chunked, mut waiting) = (Packed::default(), Packed::default(), Vec::new());
+        let (mut whole, mut chunked, mut waiting) =
+            (PartBuilder::default(), PartBuilder::default(), Vec::new());
         whole.add(&rows, true);
         for chunk in rows.chunks(100) {
             waiting.extend(chunk);

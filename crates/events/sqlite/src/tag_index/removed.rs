@@ -1,8 +1,7 @@
 //! A bitmap of the removed events, with one bit for each offset in the change log (`seq`).
 //!
-//! The tag index keeps its rows in sorted *runs*, which never change. So removing an event only sets its bit, and
-//! queries skip the rows of such events. A *merge* later combines several runs into a new one, and drops those rows.
-//! It proceeds in steps, and a list of numbers, its *identity*, tells it apart from other merges.
+//! Segments never change. So removing an event only sets its bit, and queries skip the rows of such events until a merge
+//! drops them.
 //!
 //! The bitmap is stored in *pages* of `BYTES` bytes, each a row of `esker_removed_events`.
 

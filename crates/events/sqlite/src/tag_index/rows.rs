@@ -1,12 +1,9 @@
 //! The rows of the tag index, and how they are derived from an event.
 //!
-//! The tag index finds events by a tag's value, by author or by id. An event has one row for each of those, and
-//! `Row::tag` is that value reduced to 64 bits. The store's `Secret` is the key of the hash function that reduces tag
-//! values, so that nobody can construct collisions.
+//! An event has one row for each indexed tag, for its author and for its id. [`Row::tag`] is that value's
+//! [lookup key](keys).
 //!
-//! A row's `Key` is its event's place in the order of results: the time, a number made from the id's first 64 bits
-//! (`id_order`), and the event's offset in the change log (`seq`). The file keeps rows in sequences, called *runs*,
-//! that are sorted in descending order. So the *first* row is the highest, and a row *follows* those above it.
+//! Segments are sorted in descending order. So the *first* row is the highest, and a row *follows* those above it.
 
 use esker_events_api::{check::IndexRow, indexes::IndexStates};
 use esker_nostr::{DistinctAuthors, EventFields};
@@ -34,7 +31,7 @@ pub(crate) type IdRest = [u8; 24];
 /// The placeholder in rows that lack the rest of the id. Only the marked rows of authors have a real one.
 pub(crate) const NO_REST: IdRest = [0; 24];
 
-/// A row of the tag index. Runs have them in descending order, so the newest event of a tag and kind comes first.
+/// A row of the tag index. Segments have them in descending order, so the newest event of a tag and kind comes first.
 /// The tag, the kind and the key identify a row. If two copies differ in `mark` or `id_rest`, readers use the
 /// higher.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -141,7 +138,7 @@ impl Row {
         )
     }
 
-    /// Encodes the identifying fields, so that an unfinished merge of runs can save its position.
+    /// Encodes the identifying fields, so that an unfinished merge of segments can save its position.
     pub(super) fn bytes(self) -> Vec<u8> {
         self.numbers().into_iter().flat_map(i64::to_be_bytes).collect()
     }

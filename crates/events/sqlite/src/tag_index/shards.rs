@@ -1,11 +1,7 @@
 //! The shards of the tag index: equal ranges of its keys. The tables call a shard `slice`.
 //!
-//! The tag index is an LSM tree inside the SQLite file. Its rows find events by a *tag key*, a 64-bit number that
-//! stands for a tag, an author or another indexed value.
-//!
-//! New index rows wait in memory. A *flush* writes those of one shard to the file as a sorted *run*, and the shards are
-//! flushed in rotation. `seq` is an event's offset, assigned in commit order. The one row of `esker_event_store` keeps
-//! the state of all shards, as blobs with a big-endian `i64` for each shard.
+//! The shards are flushed in rotation. The one row of `esker_event_store` keeps the state of all shards, as blobs with a
+//! big-endian `i64` for each shard.
 
 use esker_db_sqlite::{
     Error,
@@ -15,7 +11,7 @@ use esker_db_sqlite::{
 /// The number of shards. It is part of the file format.
 pub(crate) const SHARDS: usize = 128;
 
-/// The shard of a tag key. A shard is a range of keys, and has runs of its own.
+/// The shard of a tag key. A shard is a range of keys, and has segments of its own.
 pub(crate) fn shard_of(tag: i64) -> usize {
     // Flipping the sign bit maps the signed keys to unsigned ones in the same order. The shard is then `key * SHARDS /
     // 2^64`.
@@ -42,13 +38,13 @@ pub(crate) fn shard_end(shard: usize) -> i64 {
 /// The state of all shards.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Shards {
-    /// For each shard, the `seq` up to which its runs have all rows.
+    /// For each shard, the `seq` up to which its segments have all rows.
     pub(crate) complete_to: Box<[i64]>,
-    /// For each shard, a random number that changes with its runs. Caches use it to detect stale entries.
+    /// For each shard, a random number that changes with its segments. Caches use it to detect stale entries.
     pub(crate) stamps: Box<[i64]>,
     /// The number of flushes so far.
     pub(crate) flushes: u64,
-    /// True if the table of an older file format still has index rows, which are not packed into runs (`unpacked.rs`).
+    /// True if the table of an older file format still has index rows, which are not packed into segments (`unpacked.rs`).
     pub(crate) has_unpacked: bool,
 }
 

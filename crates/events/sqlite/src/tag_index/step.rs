@@ -1,20 +1,16 @@
 //! One step of a merge in the tag index.
 //!
-//! The tag index is a log-structured merge tree. It stores its rows in *runs*, each sorted in descending order. A
-//! merge (`Compaction`) combines several runs into one, and drops the rows of removed events. The runs of a merge
-//! belong to one *shard*, a range of the index's keys.
-//!
-//! A merge proceeds in steps. Each step produces one *part* of the output run, packed into page-sized blocks. The
-//! input runs never change, so any connection can compute a step. Only storing the part needs the write lock.
+//! A merge proceeds in steps. Each step produces one *part* of the output segment, packed into page-sized blocks. The
+//! input segments never change, so any connection can compute a step. Only storing the part needs the write lock.
 
 use esker_db_sqlite::{Error, rusqlite::Connection};
 
 use crate::tag_index::{
     Row,
     cursor::MergeIterator,
-    part::Packed,
+    part::PartBuilder,
     removed::Removed,
-    runs::{Parts, RunCache},
+    segments::{Parts, SegmentCache},
     shards::shard_start,
 };
 
@@ -24,11 +20,11 @@ const CHUNK: usize = 2_048;
 /// The progress of an unfinished merge, as read from one snapshot of the database.
 pub(super) struct Compaction {
     pub(super) shard: usize,
-    /// The number of the output run.
+    /// The number of the output segment.
     pub(super) output: i64,
     /// The number of rows in the output so far.
     pub(super) written: usize,
-    /// The parts of each input run.
+    /// The parts of each input segment.
     pub(super) inputs: Vec<Parts>,
     /// The number of rows in all inputs.
     pub(super) total: usize,
@@ -39,7 +35,7 @@ pub(super) struct Compaction {
 /// The next part of a merge's output, which is not in the file yet.
 pub(super) struct CompactionStep {
     pub(super) merge: Compaction,
-    pub(super) packed: Packed,
+    pub(super) packed: PartBuilder,
     /// The number of rows that were read, including the dropped ones.
     pub(super) read: usize,
     /// The first row of the next step, if there is one.
@@ -52,10 +48,10 @@ impl Compaction {
         self.first == other.first && self.identity() == other.identity()
     }
 
-    /// Returns numbers that identify this merge. A run's number may be used again, so they include the `stamp` of each
+    /// Returns numbers that identify this merge. A segment's number may be used again, so they include the `stamp` of each
     /// input part, which is a random id.
     pub(super) fn identity(&self) -> Vec<i64> {
-        let parts = self.inputs.iter().flat_map(|run| &**run);
+        let parts = self.inputs.iter().flat_map(|segment| &**segment);
         parts.map(|part| part.stamp).chain([self.output]).collect()
     }
 
@@ -63,11 +59,11 @@ impl Compaction {
     pub(super) fn step(
         self,
         sql: &Connection,
-        cache: &RunCache,
+        cache: &SegmentCache,
         removed: &mut Removed<'_>,
         most: usize,
     ) -> Result<CompactionStep, Error> {
-        // The cursor descends from `self.first` to the shard's lowest key. It takes an upper bound for each run's
+        // The cursor descends from `self.first` to the shard's lowest key. It takes an upper bound for each segment's
         // event times, and `i64::MAX` sets none. `false` leaves out the table of unpacked rows, which only an older
         // file format has.
         let mut cursor = MergeIterator::new(
@@ -79,7 +75,7 @@ impl Compaction {
             shard_start(self.shard),
         )?;
 
-        let mut packed = Packed::default();
+        let mut packed = PartBuilder::default();
         let mut rows = Vec::new();
         let mut read = 0;
         while let taken @ 1.. = cursor.take(CHUNK.min(most - read), &mut rows)? {

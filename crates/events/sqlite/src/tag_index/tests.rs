@@ -1,4 +1,4 @@
-//! The runs against a sorted set.
+//! The segments against a sorted set.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use super::{
     policy::CompactionStrategy,
     removed::{self, CachedBits, Removed},
     rows::{NO_REST, UNMARKED},
-    runs::{RunCache, Runs},
+    segments::{SegmentCache, Segments},
     shards::{SHARDS, shard_start},
 };
 use crate::{keys::Key, rows, schema::SCHEMA};
@@ -27,7 +27,7 @@ fn unmarked(row: &Row) -> Row {
 
 struct File {
     sql: Connection,
-    cache: RunCache,
+    cache: SegmentCache,
     /// The rows of the events that were not removed.
     live: BTreeSet<Row>,
     random: Random,
@@ -44,7 +44,7 @@ impl File {
         .unwrap();
         Self {
             sql,
-            cache: RunCache::new(1 << 20),
+            cache: SegmentCache::new(1 << 20),
             live: BTreeSet::new(),
             random: Random::new(seed),
             seq: 0,
@@ -115,8 +115,8 @@ impl File {
 
     /// Compares the rows that are taken at once with those that are read one by one.
     fn compare_group(&self, first: Row, limit: u64) {
-        let runs = Runs::read(&self.sql, &self.cache).unwrap();
-        let (mut cursor, mut single) = (runs.of_tag(first).unwrap(), runs.of_tag(first).unwrap());
+        let segments = Segments::read(&self.sql, &self.cache).unwrap();
+        let (mut cursor, mut single) = (segments.of_tag(first).unwrap(), segments.of_tag(first).unwrap());
         let (floor, mut found) = (Key { time: 7, ..first.key }, Vec::new());
         let take = |row: &Row| {
             found.push(*row);
@@ -130,7 +130,7 @@ impl File {
 
     /// Compares some rows from a place on, before and after a seek.
     fn compare(&self, first: Row, last_tag: i64, limit: usize) {
-        let mut cursor = Runs::read(&self.sql, &self.cache)
+        let mut cursor = Segments::read(&self.sql, &self.cache)
             .unwrap()
             .cursor(first, last_tag, i64::MIN)
             .unwrap();
@@ -163,7 +163,7 @@ fn store_k09_a_cursor_finds_every_row_whatever_the_runs_and_merges() {
         for _ in 0..120 {
             let most = file.random.pick(&[3, 3, 30, 30, 30, 1_500]);
             let count = file.number(most);
-            // Another process may have looked at the runs of a write that is rolled back.
+            // Another process may have looked at the segments of a write that is rolled back.
             let live = file.live.clone();
             file.sql.execute_batch("BEGIN").unwrap();
             file.add(count);
@@ -178,7 +178,7 @@ fn store_k09_a_cursor_finds_every_row_whatever_the_runs_and_merges() {
             removed::set(&file.sql, seq, true).unwrap();
             file.live.retain(|row| row.key.seq != seq);
             if seed == 0 {
-                // One row that is only in the plain table, and one that a run has too.
+                // One row that is only in the plain table, and one that a segment has too.
                 file.live.insert(unmarked(&other));
                 for row in file.live.range(..=other).rev().take(2) {
                     rows::insert(&file.sql, &unmarked(row).to_index_row()).unwrap();
@@ -228,12 +228,15 @@ fn store_k09_a_scan_reads_an_older_run_only_when_it_reaches_its_time() {
     for limit in [1, 2, 3, 4, 200] {
         file.compare_group(first, limit);
     }
-    // Reading the old run fails from now on.
+    // Reading the old segment fails from now on.
     file.sql
         .execute("DELETE FROM esker_tag_blocks WHERE block = 1", [])
         .unwrap();
     for (limit, is_read) in [(2, false), (3, true)] {
-        let mut cursor = Runs::read(&file.sql, &file.cache).unwrap().of_tag(first).unwrap();
+        let mut cursor = Segments::read(&file.sql, &file.cache)
+            .unwrap()
+            .of_tag(first)
+            .unwrap();
         let mut taken = 0;
         let result = cursor.take_down_to(first.group(), row(0, 0).key, |_| {
             taken += 1;
@@ -366,7 +369,7 @@ fn store_f17_directories_take_their_memory_from_the_cache_of_events() {
         (0..100).filter_map(|key| events.read(key, |_| Some(()))).count()
     };
     let before = space();
-    file.cache = RunCache::new(1 << 20).borrowing_from(events.clone());
+    file.cache = SegmentCache::new(1 << 20).borrowing_from(events.clone());
     file.add(10_000);
     file.compare(Row::FIRST, i64::MAX, 5);
     assert!(space() + 4 <= before);
@@ -375,12 +378,12 @@ fn store_f17_directories_take_their_memory_from_the_cache_of_events() {
 #[test]
 fn store_k10_merges_never_delay_a_purge() {
     let sql = File::new(1).sql;
-    let runs = "INSERT INTO esker_tag_runs (slice, state, rows, began, clean_to) VALUES \
+    let segments = "INSERT INTO esker_tag_runs (slice, state, rows, began, clean_to) VALUES \
         (1, 'obsolete', 9, 50, 0), (2, 'live', 9, 50, 0), (2, 'live', 9, 50, 0), (3, 'building', 0, 50, 0), \
         (4, 'obsolete', 9, 10, 0), (5, 'live', 9, 10, 0)";
-    sql.execute_batch(runs).unwrap();
+    sql.execute_batch(segments).unwrap();
     for (shard, task) in [
-        (4, MaintenanceTask::Delete { run: 5 }),
+        (4, MaintenanceTask::Delete { segment: 5 }),
         (5, MaintenanceTask::Purge { shard: 5 }),
         (
             3,
@@ -396,7 +399,7 @@ fn store_k10_merges_never_delay_a_purge() {
                 policy: CompactionStrategy::Eager,
             },
         ),
-        (1, MaintenanceTask::Delete { run: 1 }),
+        (1, MaintenanceTask::Delete { segment: 1 }),
     ] {
         assert_eq!(
             next_task(&sql, |_| true, CompactionStrategy::Eager, 20, 1).unwrap(),
@@ -455,14 +458,14 @@ fn store_k09_a_filter_saves_the_read_of_a_block_while_there_is_space_for_it() {
     file.add(1_000);
     file.sql.execute_batch("DELETE FROM esker_tag_blocks").unwrap();
     for (bytes, has_filter) in [(1 << 20, true), (1, false)] {
-        let cache = RunCache::new(bytes);
-        let runs = Runs::read(&file.sql, &cache).unwrap();
+        let cache = SegmentCache::new(bytes);
+        let segments = Segments::read(&file.sql, &cache).unwrap();
         let absent = (1..2_000)
             .map(|tag| i64::MAX - tag)
             .filter(|tag| file.live.iter().all(|row| row.tag != *tag));
         let reads = absent
             .take(100)
-            .filter(|tag| runs.of_tag(Row::first_of(*tag)).unwrap().next().is_err());
+            .filter(|tag| segments.of_tag(Row::first_of(*tag)).unwrap().next().is_err());
         assert_eq!(reads.count() < 10, has_filter);
     }
 }

@@ -1,10 +1,7 @@
 //! The plain table in which an older version kept the tag index, one row for each tag of each event.
 //!
-//! Readers merge its rows like those of a run. A backfill derives the same rows from the events and writes them as
-//! runs (`indexes.rs`). The table is then emptied.
-//!
-//! A *run* is the current format: a sorted sequence of rows, packed into blocks. Rows are read in descending order,
-//! and `tag` is the 64-bit key of a tag value, an author or an id.
+//! Readers merge its rows like those of a segment. A backfill derives the same rows from the events and writes them as
+//! segments (`indexes.rs`). The table is then emptied.
 
 use esker_db_sqlite::{
     Error,
@@ -13,8 +10,7 @@ use esker_db_sqlite::{
 
 use crate::{keys::Key, tag_index::Row};
 
-/// Reads up to `?7` rows in descending order, from the row `?1` to `?5` down to the tag `?6`. The columns `time`,
-/// `id_order` (from the event's id) and `seq` (its sequence number) are the event's sort key.
+/// Reads up to `?7` rows in descending order, from the row `?1` to `?5` down to the tag `?6`.
 pub(crate) const PAGE: &str = "
     SELECT tag, kind, time, id_order, seq FROM esker_unpacked_tag_rows
     WHERE (tag, kind, time, id_order, seq) <= (?1, ?2, ?3, ?4, ?5) AND tag >= ?6

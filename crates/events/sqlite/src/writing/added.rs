@@ -1,9 +1,6 @@
 //! The events that the running transaction has added, by id. The index finds them only after the commit.
 //!
-//! The tag index gets an event's rows after the commit, in its *memtable*, a buffer in memory. Until then, the
-//! transaction finds the event in `Added`, for example to detect a duplicate. Several writes, each in a savepoint,
-//! share one transaction, and so one `Added`. An event's `seq` is its offset in the change log, and its *audience* is
-//! its room (NIP-29 group), which a reply inherits from its parent.
+//! Several writes, each in a savepoint, share one transaction, and so one [`Added`].
 
 use std::{
     cell::{Cell, RefCell},
@@ -39,7 +36,6 @@ impl Added {
         let added = savepoint.shared::<Self>();
         if !added.is_begun.get() {
             let sql = savepoint.connection();
-            // Catch up: fill the memtable with the rows of all committed events.
             memtable.derive(sql, newest_offset(sql)?)?;
             added.is_begun.set(true);
         }

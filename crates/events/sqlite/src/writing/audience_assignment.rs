@@ -1,18 +1,7 @@
-//! Gives each event of a batch of inserts its *audience*, the room (NIP-29 group) that it belongs to (STORE-A01 to
-//! A03). An event without an audience is *public*. [`Assignment`] makes the decisions and does no I/O. This file runs
-//! the lookups that it asks for, and writes its result.
+//! Gives each event of a batch of inserts its audience (STORE-A01 to A03). [`Assignment`] makes the decisions and does no
+//! I/O. This file makes the lookups that it asks for, and writes its result.
 //!
-//! An *answer*, such as a reply or a reaction, inherits the room of its *targets*, the events that it
-//! refers to. An answer may arrive before its target, so a new event can also give stored answers a room. Those are
-//! *moved*: removed, and stored again with their audience. A *held* reply has the placeholder room `HELD`, which
-//! only its author can read, because its missing parent may belong to a private room.
-//!
-//! The tag index lists the events under a *key*, the hash of a tag, in the order of their times. It has two *halves*:
-//! the events of rooms, including held replies, are indexed under shifted times, below all public events. A lookup from
-//! `public_since` on therefore skips the rooms' half.
-//!
-//! A `seq` is a stored event's row number, which is also its *offset* in the change log. `FileFacts` looks up stored
-//! events within the current transaction.
+//! Held replies are in the rooms' half of the tag index. A lookup from `public_since` on skips that half.
 
 use std::sync::Arc;
 
@@ -24,13 +13,13 @@ use esker_events_api::{
 use esker_nostr::{Canonical, Event, EventFields as _};
 
 use super::{
-    Batch, EventResult, EventWriter,
+    Batch, EventResult, SharedState,
     facts::FileFacts,
     remove::{parse_stored, remove},
 };
 use crate::audiences;
 
-impl EventWriter {
+impl SharedState {
     /// The key under which the tag index has the held replies.
     pub(super) fn held_key(&self) -> i64 {
         let name: Box<str> = Name::Room(HELD).into();
@@ -39,7 +28,7 @@ impl EventWriter {
 
     /// Returns `events` with their audiences, for the caller to store.
     ///
-    /// It also moves the stored answers that get a room from these events, and the stored events that `lacking` names
+    /// It also moves the stored children that get a room from these events, and the stored events that `lacking` names
     /// as still needing their audience. The changes and counts of those moves are added to `move_results`.
     pub(super) fn assign(
         &self,
@@ -88,18 +77,18 @@ impl EventWriter {
         let named = lacking.ids().iter().filter_map(|id| facts.find(*id).transpose());
         assignment.plan_moves(read(facts, named.collect::<Result<_, _>>()?, is_unassigned)?);
 
-        // Plan the moves of the stored answers. `tags` are the tags that refer to the events which have just got a
-        // room. Each pass finds the answers with those tags, and the next pass finds the answers to those answers.
-        while let tags @ [_, ..] = &assignment.next_answer_tags()[..] {
+        // Plan the moves of the stored children. `tags` are the tags that refer to the events which have just got a
+        // room. Each pass finds the children with those tags, and the next pass finds their children.
+        while let tags @ [_, ..] = &assignment.next_child_tags()[..] {
             // Held replies are the only events in the rooms' half that can move, so without them that half is skipped.
-            // With them, `answers_since` includes it for the tags that name an event by id.
+            // With them, `children_since` includes it for the tags that name an event by id.
             let has_held = facts.may_have_key(self.held_key())?;
             let (public_since, _) = Half::Public.times(i64::MIN, i64::MAX);
 
             let mut seqs = Vec::new();
             for (name, value) in tags {
                 let since = if has_held {
-                    Assignment::answers_since(*name)
+                    Assignment::children_since(*name)
                 } else {
                     public_since
                 };
@@ -123,10 +112,8 @@ impl EventWriter {
                 tally,
                 changes,
             )?;
-            // `keep` stores the event, and enters it in `unflushed.1`, where later lookups of this transaction find it.
-            // `None` says that the event is not a request to vanish (NIP-62).
-            self.keep(facts.sql, facts.unflushed.1, &to, None, &mut done)?;
-            move_results.take(done);
+            self.store_admitted(facts.sql, facts.added, &to, None, &mut done)?;
+            move_results.absorb_effects(done);
         }
         Ok(events)
     }

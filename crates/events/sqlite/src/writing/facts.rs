@@ -1,19 +1,10 @@
 //! Looks up the facts that admission needs, one by one (see `esker_events_api::facts`).
 //!
-//! *Admission* decides whether a new event is stored. It asks whether the event is a duplicate, whether it was deleted
-//! (NIP-09) or its author has asked to vanish (NIP-62), and which version is stored at its *address*: the kind, author
-//! and `d` tag under which a newer event replaces an older one.
+//! Index keys can collide, so each lookup reads the events to confirm. Addresses and requests have index tables of their
+//! own. Ids and tags are in the tag index, whose rows have an event's [indexed time](esker_events_api::audience::indexed_time).
 //!
-//! An index maps a 64-bit *key* to `seq`s, the row ids of events. Keys are hashes or prefixes that can collide, so each
-//! lookup reads the events to confirm. Addresses and requests have index tables of their own. Ids and tags are in the
-//! *tag index*, which has its rows in sorted *runs* in the file, and the newest rows in memory, in the *memtable*.
-//!
-//! A row of the tag index also has an *indexed time*. That is the event's `created_at`, except that the events of
-//! *rooms* (NIP-29 groups) have it shifted down, which keeps them apart from the public events.
-//!
-//! A request to vanish hides its author's events at once, and their rows are deleted later. In between, such a
-//! *vanished* event does not count as stored: `fetch` still returns it, but `Vanishing::stored` does not. Neither
-//! returns a *damaged* event, whose checksum is wrong.
+//! A [vanished](Vanishing) event does not count as stored: `fetch` still returns it, but `Vanishing::stored` does not.
+//! Neither returns a damaged event.
 
 use bytes::Bytes;
 use esker_db_sqlite::{
@@ -28,7 +19,7 @@ use esker_nostr::{Canonical, Event, EventFields, EventId, PublicKey};
 use crate::{
     damage,
     keys::{self, Secret},
-    tag_index::{Memtable, Row, runs::Runs},
+    tag_index::{Memtable, Row, segments::Segments},
     vanishing::Vanishing,
     writing::{
         added::Added,
@@ -39,17 +30,16 @@ use crate::{
 /// Answers admission's questions from the database file, as one connection sees it.
 pub(crate) struct FileFacts<'c> {
     pub(crate) sql: &'c Connection,
-    pub(crate) runs: &'c Runs<'c>,
-    /// The store's secret seed for the hashes that serve as index keys.
+    pub(crate) segments: &'c Segments<'c>,
     pub(crate) secret: Secret,
     /// Hides the vanished events. Its `any` is true while some of them may still have rows.
     pub(crate) vanishing: Vanishing,
-    /// The rows of the tag index that no run has yet: those of committed events, and those that this transaction has
-    /// added.
-    pub(crate) unflushed: (&'c Memtable, &'c Added),
+    /// With `added`, it has the rows of the tag index that no segment has yet.
+    pub(crate) memtable: &'c Memtable,
+    pub(crate) added: &'c Added,
     /// The `seq` and the event that `Facts::version` has found last. The new event usually replaces that version next,
     /// so it is kept to avoid a second read.
-    pub(crate) version: Option<(i64, Event)>,
+    pub(crate) cached_version: Option<(i64, Event)>,
 }
 
 impl FileFacts<'_> {
@@ -71,9 +61,9 @@ impl FileFacts<'_> {
     /// Returns the `seq`s under a key of the tag index, from the indexed time `since` on. Keys can collide,
     /// so the caller must check the events.
     pub(crate) fn with_key(&self, key: i64, since: i64) -> Result<Vec<i64>, Error> {
-        let (memtable, added) = self.unflushed;
+        let Self { memtable, added, .. } = *self;
         let mut seqs = memtable.seqs(key);
-        let mut rows = self.runs.cursor(Row::first_of(key), key, since)?;
+        let mut rows = self.segments.cursor(Row::first_of(key), key, since)?;
         while let Some(row) = rows.next()? {
             seqs.extend((row.key.time >= since).then_some(row.key.seq));
         }
@@ -84,11 +74,11 @@ impl FileFacts<'_> {
 
     /// Returns `false` if no event has a tag with this key. It reads at most one row.
     pub(crate) fn may_have_key(&self, key: i64) -> Result<bool, Error> {
-        let (memtable, added) = self.unflushed;
+        let Self { memtable, added, .. } = *self;
         if !added.seqs(key).is_empty() || !memtable.seqs(key).is_empty() {
             return Ok(true);
         }
-        let mut rows = self.runs.cursor(Row::first_of(key), key, i64::MIN)?;
+        let mut rows = self.segments.cursor(Row::first_of(key), key, i64::MIN)?;
         Ok(rows.next()?.is_some())
     }
 
@@ -122,7 +112,7 @@ impl FileFacts<'_> {
     /// Returns a lower bound for the indexed time of a stored copy of this event. If the store assigns events to rooms
     /// (`has_audiences`), that time may be shifted down, so there is no bound.
     fn earliest(&self, event: &Event) -> i64 {
-        if self.unflushed.1.has_audiences.get() {
+        if self.added.has_audiences.get() {
             i64::MIN
         } else {
             event.created_at()
@@ -155,10 +145,9 @@ impl FileFacts<'_> {
             .map(|(_, time)| created_at(time)))
     }
 
-    /// Returns the event at `seq`, even if it has vanished. If that event is cached in `self.version`, it is moved out
-    /// of the cache.
+    /// Returns the event at `seq`, even if it has vanished. If that event is in `cached_version`, it is moved out.
     pub(crate) fn event(&mut self, seq: i64) -> Result<Option<Event>, Error> {
-        match self.version.take_if(|(known, _)| *known == seq) {
+        match self.cached_version.take_if(|(known, _)| *known == seq) {
             Some((_, event)) => Ok(Some(event)),
             None => fetch(self.sql, seq)?.map(parse_stored).transpose(),
         }
@@ -178,7 +167,7 @@ impl FileFacts<'_> {
         }
 
         if effects.replaced.is_some() {
-            seqs.extend(self.version.as_ref().map(|(seq, _)| *seq));
+            seqs.extend(self.cached_version.as_ref().map(|(seq, _)| *seq));
         }
         for id in &effects.deleted.ids {
             seqs.extend(self.with_id(*id, i64::MIN)?);
@@ -196,13 +185,11 @@ impl FileFacts<'_> {
 impl Facts for FileFacts<'_> {
     type Error = Error;
 
-    /// Returns `true` if the event is already stored.
-    fn holds(&mut self, event: &Event) -> Result<bool, Error> {
-        // An event with the same id has the same `created_at`, so runs with only older rows can be skipped.
+    fn is_stored(&mut self, event: &Event) -> Result<bool, Error> {
+        // An event with the same id has the same `created_at`, so segments with only older rows can be skipped.
         Ok(self.find_since(event.id(), self.earliest(event))?.is_some())
     }
 
-    /// Returns the `created_at` of the author's newest request to vanish.
     fn vanished_at(&mut self, author: PublicKey) -> Result<Option<i64>, Error> {
         let mut newest = None;
         for seq in self.indexed(
@@ -221,7 +208,6 @@ impl Facts for FileFacts<'_> {
         Ok(newest)
     }
 
-    /// Returns the `created_at` of the author's newest deletion request that names this id or this address.
     fn deleted_at(
         &mut self,
         author: PublicKey,
@@ -249,14 +235,13 @@ impl Facts for FileFacts<'_> {
         Ok(newest)
     }
 
-    /// Returns the sort position (time and id) of the event that is stored at an address, and caches that event in
-    /// `self.version`.
+    /// Also keeps the event in `cached_version`.
     fn version(&mut self, address: &Address) -> Result<Option<Position>, Error> {
         for seq in self.at_address(address)? {
             if let Some(json) = self.vanishing.stored(self.sql, seq)? {
                 let version = parse_stored(json)?;
                 if Address::of(&version).as_ref() == Some(address) {
-                    let (_, version) = self.version.insert((seq, version));
+                    let (_, version) = self.cached_version.insert((seq, version));
                     return Ok(Some(position(version)));
                 }
             }

@@ -1,11 +1,6 @@
 //! Adds events to the quarantine, and deletes those that their owners withdraw (STORE-Q03).
 //!
-//! The quarantine keeps the events of a ban or a *sudden removal* until they are restored or deleted. A removal is
-//! sudden if the ageing of events does not explain it, so that a setting or the clock may be wrong. The events of one
-//! ban or removal are a *case*.
-//!
-//! An owner withdraws events by a deletion request (NIP-09) or a request to vanish
-//! (NIP-62), and a restore must not bring those back.
+//! An owner withdraws events by a deletion request or a request to vanish, and a restore must not bring those back.
 
 use esker_db_sqlite::{
     Error,

@@ -11,8 +11,7 @@ use esker_nostr::{Event, EventFields, kind};
 use crate::{damage, keys::Secret, log::add_removal, rows, tag_index::removed, writing::tally::Tally};
 
 /// Removes the stored event at the offset `seq`, and records that in the change log. It adds the removal to
-/// `changes`, for the observers, and to `tally`, for the statistics. `secret` is the key of the hashes in the
-/// indexes.
+/// `changes`, for the observers, and to `tally`, for the statistics.
 pub(crate) fn remove(
     sql: &Connection,
     secret: Secret,
@@ -33,8 +32,8 @@ pub(crate) fn remove(
     removed::set(sql, seq, true)?;
     tally.removed(event);
 
-    // The log keeps the event's room (NIP-29 group), because replies belong to the room of their parent, even if they
-    // arrive after its removal.
+    // The log keeps the event's room, because replies belong to the room of their parent, even if they arrive after its
+    // removal.
     let room = audience::remembered(event);
     changes.push(Change::Removed(Removal {
         offset: add_removal(sql, (event.id(), room), audience::is_public(event), reason, now)?,

@@ -1,9 +1,7 @@
 //! Counts the events and bytes of each kind with every write, so that statistics are cheap (STORE-K01). The
 //! sums of ids are updated at the same time.
 //!
-//! The *figures* of a kind are its events, their bytes, and the number of those events that belong to rooms
-//! (NIP-29). The *sums of ids* cover ranges of consecutive events, and answer reconciliations (NIP-77). A write
-//! collects its changes to both in a `Tally`, and stores them once at its end.
+//! A write collects its changes to both in a [`Tally`], and stores them once at its end.
 
 use esker_db_sqlite::{
     Error,

@@ -1,17 +1,7 @@
 //! Reads the rows that the tag index has on disk, and caches what is needed to locate them.
 //!
-//! The tag index is an LSM tree inside the SQLite file. A *tag* is a 64-bit number that stands for an indexed value,
-//! such as an event's tag, author or id. A `Row` links a tag to one event, whose time and place in the order of results
-//! are the row's `Key`. Rows are in descending order of tag, kind and `Key`, so the newest event of a tag and kind
-//! comes first.
-//!
-//! - A *shard* (`slice` in SQL) is a range of tags, and has runs of its own.
-//! - A *run* is a sorted sequence of rows. It is *live* if it is complete and has not been merged into another run.
-//!   Readers merge all live runs of a shard.
-//! - A run consists of *parts*, and a part consists of *blocks* of rows.
-//! - A part's *directory* (`BlockIndex`) has *fences*, which locate the block of a row, and a Bloom filter of its tags.
-//! - A *stamp* is a random number that identifies a part, or one version of a shard's list of runs.
-//! - The *unpacked* rows are those in the table of an older file format. They belong to no run.
+//! A segment is *live* if it is complete and has not been merged into another segment. Readers merge all live segments of a shard,
+//! and the [unpacked](super::unpacked) rows of an older file format, which belong to no segment.
 
 use std::{
     cmp::Reverse,
@@ -32,16 +22,16 @@ use crate::{
     },
 };
 
-/// The parts of a run, in order.
+/// The parts of a segment, in order.
 pub(super) type Parts = Arc<[Part]>;
 
-/// The live runs of one shard.
+/// The live segments of one shard.
 #[derive(Debug)]
-struct LiveRuns {
+struct LiveSegments {
     /// The shard's stamp when this list was read.
     stamp: i64,
-    /// Each run with an upper bound of its rows' times. The run with the latest bound comes first.
-    runs: Vec<(i64, Parts)>,
+    /// Each segment with an upper bound of its rows' times. The segment with the latest bound comes first.
+    segments: Vec<(i64, Parts)>,
 }
 
 /// Makes the cache measure directories in bytes.
@@ -74,13 +64,13 @@ impl FilterSize {
     ///
     /// - Every insert searches the tags of event ids for a duplicate. Parts with those tags keep half a filter until
     ///   the cache is seven eighths full.
-    /// - A small run keeps its whole filter, which needs little memory and saves as many reads as a large one.
+    /// - A small segment keeps its whole filter, which needs little memory and saves as many reads as a large one.
     fn choose(part: &Part, used: u64, capacity: u64) -> Self {
         let eighth = capacity / 8;
-        // A run is small if one such run for each shard fits into an eighth of the cache.
-        let is_small_run = part.run_blocks <= eighth / SHARDS as u64 / BYTES_PER_BLOCK;
+        // A segment is small if one such segment for each shard fits into an eighth of the cache.
+        let is_small_segment = part.segment_blocks <= eighth / SHARDS as u64 / BYTES_PER_BLOCK;
         let limit = if part.has_ids() { 7 * eighth } else { 6 * eighth };
-        if is_small_run || used < 2 * eighth {
+        if is_small_segment || used < 2 * eighth {
             Self::Whole
         } else if used < limit {
             Self::Half
@@ -90,19 +80,19 @@ impl FilterSize {
     }
 }
 
-/// Caches the list of each shard's runs, and the directories of their parts. Entries are identified by random
+/// Caches the list of each shard's segments, and the directories of their parts. Entries are identified by random
 /// stamps that change with the data, so a stale entry is never used.
 #[derive(Debug)]
-pub(crate) struct RunCache {
-    /// For each shard, the list of runs that was read last.
-    listings: Box<[Mutex<Option<Arc<LiveRuns>>>]>,
+pub(crate) struct SegmentCache {
+    /// For each shard, the list of segments that was read last.
+    listings: Box<[Mutex<Option<Arc<LiveSegments>>>]>,
     /// The directories, by the stamps of their parts.
     directories: Cache<i64, Arc<BlockIndex>, DirectoryWeighter>,
     /// Another cache, which shrinks by the size of the directories, so that both share one memory budget.
     lender: Option<cache::Cache>,
 }
 
-impl RunCache {
+impl SegmentCache {
     /// Keeps directories up to a number of bytes.
     pub(crate) fn new(bytes: u64) -> Self {
         Self {
@@ -141,7 +131,7 @@ impl RunCache {
         let directory = Arc::new(directory);
         self.directories.insert(part.stamp, Arc::clone(&directory));
         if let Some(lender) = &self.lender {
-            lender.set_aside(self.directories.weight());
+            lender.reserve(self.directories.weight());
         }
         Ok(directory)
     }
@@ -152,16 +142,16 @@ impl RunCache {
     }
 }
 
-/// A reader of the runs in one snapshot, which is the state of the file that the transaction on `sql` sees.
-pub(crate) struct Runs<'c> {
+/// A reader of the segments in one snapshot, which is the state of the file that the transaction on `sql` sees.
+pub(crate) struct Segments<'c> {
     pub(crate) sql: &'c Connection,
-    cache: &'c RunCache,
+    cache: &'c SegmentCache,
     /// The state of the shards in this snapshot, including their stamps.
     pub(crate) shards: Shards,
 }
 
-impl<'c> Runs<'c> {
-    pub(crate) fn read(sql: &'c Connection, cache: &'c RunCache) -> Result<Self, Error> {
+impl<'c> Segments<'c> {
+    pub(crate) fn read(sql: &'c Connection, cache: &'c SegmentCache) -> Result<Self, Error> {
         Ok(Self {
             sql,
             cache,
@@ -175,14 +165,14 @@ impl<'c> Runs<'c> {
     }
 
     /// Iterates in descending order from `first` through the rows of `last_tag`, which must be in the same shard. It
-    /// skips the runs whose rows are all older than the time `since`.
+    /// skips the segments whose rows are all older than the time `since`.
     pub(crate) fn cursor(&self, first: Row, last_tag: i64, since: i64) -> Result<MergeIterator<'c>, Error> {
         let listing = self.of_shard(shard_of(first.tag))?;
-        let runs = listing.runs.iter().take_while(|(newest, _)| *newest >= since);
+        let segments = listing.segments.iter().take_while(|(newest, _)| *newest >= since);
         MergeIterator::new(
             self.sql,
             self.cache,
-            runs.map(|(newest, parts)| (*newest, parts)),
+            segments.map(|(newest, parts)| (*newest, parts)),
             self.shards.has_unpacked,
             first,
             last_tag,
@@ -190,19 +180,19 @@ impl<'c> Runs<'c> {
     }
 
     /// Returns a `Key` that no row of the tag exceeds, without reading a block. It has the latest time of the shard's
-    /// runs.
+    /// segments.
     pub(crate) fn bound(&self, tag: i64) -> Result<Key, Error> {
-        // The times of the runs say nothing about unpacked rows, so the bound is the highest possible `Key`.
+        // The times of the segments say nothing about unpacked rows, so the bound is the highest possible `Key`.
         if self.shards.has_unpacked {
             return Ok(Key::TOP);
         }
         let listing = self.of_shard(shard_of(tag))?;
-        let time = listing.runs.first().map_or(i64::MIN, |(newest, _)| *newest);
+        let time = listing.segments.first().map_or(i64::MIN, |(newest, _)| *newest);
         Ok(Key { time, ..Key::TOP })
     }
 
-    /// Returns a shard's live runs, from the cache if its stamp matches the snapshot's.
-    fn of_shard(&self, shard: usize) -> Result<Arc<LiveRuns>, Error> {
+    /// Returns a shard's live segments, from the cache if its stamp matches the snapshot's.
+    fn of_shard(&self, shard: usize) -> Result<Arc<LiveSegments>, Error> {
         let stamp = self.shards.stamps[shard];
         let known = || {
             self.cache.listings[shard]
@@ -217,13 +207,13 @@ impl<'c> Runs<'c> {
             .sql
             .prepare_cached("SELECT run, newest FROM esker_tag_runs WHERE slice = ?1 AND state = 'live'")?;
         let mut rows = statement.query([shard])?;
-        let mut runs = Vec::new();
+        let mut segments = Vec::new();
         while let Some(row) = rows.next()? {
-            runs.push((row.get(1)?, part::list(self.sql, row.get(0)?)?.into()));
+            segments.push((row.get(1)?, part::list(self.sql, row.get(0)?)?.into()));
         }
-        runs.sort_by_key(|(newest, _)| Reverse(*newest));
+        segments.sort_by_key(|(newest, _)| Reverse(*newest));
 
-        let listing = Arc::new(LiveRuns { stamp, runs });
+        let listing = Arc::new(LiveSegments { stamp, segments });
         *known() = Some(Arc::clone(&listing));
         Ok(listing)
     }
@@ -237,12 +227,12 @@ mod tests {
     #[test]
     fn store_f17_the_filters_of_large_runs_shrink_first() {
         use FilterSize::{Half, None, Whole};
-        let sizes = |tag, run_blocks| {
+        let sizes = |tag, segment_blocks| {
             let part = Part {
                 blocks: 0..1,
                 stamp: 0,
                 last: FencePointer::of(&Row::first_of(tag)),
-                run_blocks,
+                segment_blocks,
             };
             [7, 8, 23, 24, 27, 28].map(|used_mib| FilterSize::choose(&part, used_mib << 20, 32 << 20))
         };
