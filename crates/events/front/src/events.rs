@@ -86,7 +86,7 @@ impl Events {
     /// An exact copy of a stored event may skip the verification.
     pub async fn insert(&self, event: Event) -> Result<Outcome, Error> {
         if self.store.is_known_duplicate(&event) {
-            // A long run of duplicates must not starve other tasks.
+            // A long series of duplicates must not starve other tasks.
             tokio::task::coop::consume_budget().await;
             return Ok(Outcome::Duplicate);
         }
@@ -200,7 +200,6 @@ impl Events {
         done?;
 
         let status = sync.status();
-        // `waiting` counts the events that the relay has yet to accept, and `doubts` lists possible gaps in the result.
         if status.waiting > 0 || !status.doubts.is_empty() {
             return Err(esker_events_sync::Error::Refused(status.to_string()).into());
         }

@@ -59,7 +59,6 @@ impl Preset {
         mut events: Arc<dyn EventStore>,
         location: &Location,
     ) -> Result<Events, Error> {
-        // The folder of the search index. A store in memory keeps its index in memory too.
         let folder = match location {
             Location::Postgres(url) => postgres_name(url).map(search_folder),
             Location::Sqlite(path, _) => Some(search_folder(path)),

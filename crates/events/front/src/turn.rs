@@ -1,7 +1,6 @@
 //! The write turn: one transaction over the event store and the coordination store (STORE-T01 to T03).
 //!
-//! The event store holds Nostr events, and the coordination store holds jobs, streams and their consumers' offsets.
-//! Both use one database. The event store begins the transaction, and the coordination store takes it over and
+//! Both stores use one database. The event store begins the transaction, and the coordination store takes it over and
 //! commits it. Each write of events borrows it back through `Transaction::held`.
 
 use std::{collections::HashMap, fmt, sync::Arc};

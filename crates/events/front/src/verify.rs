@@ -18,11 +18,11 @@ pub(crate) async fn verify_all(events: &[Arc<Event>]) -> Vec<Verified> {
 
     let cores = thread::available_parallelism().map_or(1, NonZero::get);
     let chunks = events.chunks(events.len().div_ceil(cores).max(EVENTS_PER_THREAD));
-    let answers: Vec<_> = chunks.clone().map(verify_on_thread).collect();
+    let receivers: Vec<_> = chunks.clone().map(verify_on_thread).collect();
 
     let mut verified = Vec::with_capacity(events.len());
-    for (chunk, answer) in chunks.zip(answers) {
-        verified.extend(answer.await.unwrap_or_else(|_| verify(chunk)));
+    for (chunk, receiver) in chunks.zip(receivers) {
+        verified.extend(receiver.await.unwrap_or_else(|_| verify(chunk)));
     }
     verified
 }
@@ -31,10 +31,10 @@ pub(crate) async fn verify_all(events: &[Arc<Event>]) -> Vec<Verified> {
 /// them itself.
 fn verify_on_thread(events: &[Arc<Event>]) -> oneshot::Receiver<Vec<Verified>> {
     let events = events.to_vec();
-    let (sender, answer) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let thread = thread::Builder::new().name("esker-verify".to_owned());
     drop(thread.spawn(move || drop(sender.send(verify(&events)))));
-    answer
+    receiver
 }
 
 fn verify(events: &[Arc<Event>]) -> Vec<Verified> {

@@ -1,8 +1,4 @@
 //! Opens an event store and a coordination store that share one database handle, for write turns (STORE-T01).
-//!
-//! The *coordination store* holds job queues and streams. A *write turn* is a transaction in which a caller reads,
-//! decides and writes while other writers wait. Since both stores share the handle, its events and jobs commit
-//! together.
 
 use std::sync::Arc;
 

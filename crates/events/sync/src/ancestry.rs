@@ -1,17 +1,12 @@
 //! Follows downloaded replies up their threads, to find those that may belong to a room (RELAY-194).
 //!
-//! A *room* is a NIP-29 group. A reply to an event of a private room need not name the room, so a sync from another
-//! relay could publish it by mistake. A stored parent does not prove its reply public, because the thread's room may
-//! have become private since. An event is certainly *outside rooms* only if all its ancestors are known, and none of
-//! them is in a room.
+//! A reply to an event of a private room need not name the room, so a sync from another relay could publish it by
+//! mistake. A stored parent does not prove its reply public, because the thread's room may have become private since. An
+//! event is certainly outside rooms only if all its ancestors are known, and none of them is in a room.
 //!
-//! The sync can mark a doubtful reply. If its parent is missing, the store then *holds* it: only its author can read it
-//! until the parent arrives. Otherwise the reply gets its parent's room, or becomes public. A doubtful reply is
-//! *exposed* if *strangers*, the readers who are in no room, could read it despite the mark.
-//!
-//! An event's *parents* (`Targets`) are the events that it answers or asks to delete. It names them by id or by
-//! *address*: the kind, author and `d` tag under which a newer *version* replaces an older one. "Here" means the local
-//! store.
+//! The sync can mark a doubtful reply. If its parent is missing, the store then holds it. Otherwise the reply gets its
+//! parent's room, or becomes public. [`Ancestry::exposes`] tells whether readers who are in no room could read it
+//! despite the mark.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -74,7 +69,6 @@ impl Ancestry {
         }
         ancestry.removed_in_public = removed_in_public(store, ids.clone()).await?;
 
-        // Addresses are resolved only for the direct parents.
         let filters: Vec<Filter> = addresses.iter().map(filter_for).collect();
         for chunk in filters.chunks(ADDRESSES_AT_ONCE) {
             ancestry.read(store, chunk.to_vec(), is_exposed).await?;
@@ -108,7 +102,6 @@ impl Ancestry {
         filters: Vec<Filter>,
         is_exposed: &ExposureTest,
     ) -> Result<Vec<EventId>, Error> {
-        // The query covers the events of all rooms. With `unbudgeted`, the time limit applies to each page alone.
         let reach = Reach::ALL.for_each(&filters);
         let read_page = |query| audience::page(store, query, Arc::clone(&reach));
         let mut pager = Pager::unbudgeted(Query::new(filters));
@@ -117,7 +110,6 @@ impl Ancestry {
         while let Some(page) = pager.read(read_page).await? {
             for event in page.events.into_iter().flat_map(Event::from_canonical) {
                 self.add(&event);
-                // `remembered` is the room that an event passes on to its replies.
                 if let Some(room) = audience::remembered(&event) {
                     self.rooms.insert(event.id(), room.to_owned());
                 }
@@ -137,13 +129,11 @@ impl Ancestry {
         if let Some(address) = Address::of(event) {
             self.versions.insert(address, event.id());
         }
-        // `room` is the room that the store has assigned, and `names_room` tests the event's own kind and tags.
         if event.room().is_none() && !names_room(event) {
             self.parents.insert(event.id(), parents_of(event));
         }
     }
 
-    /// Fills `outside_rooms`, from the starts of the threads down, one level in each round.
     fn find_events_outside_rooms(&mut self) {
         for _ in 0..=MAX_DEPTH {
             let mut found = Vec::new();
@@ -248,7 +238,7 @@ pub(crate) fn names_room(event: &Event) -> bool {
     }
 }
 
-/// The events that a reply answers, or that a deletion request names.
+/// The events that a reply refers to, or that a deletion request names.
 fn parents_of(event: &Event) -> Targets {
     audience::targets([event])
 }

@@ -1,8 +1,8 @@
 //! Finds the events that only one side of a synchronisation has, from the newest back to the oldest (RELAY-46).
 //!
-//! The work is a stack of tasks, each a filter with a range of time. The main loop advances the top task by one *step*
-//! of a few requests at a time. A task finds its events by reconciliation (NIP-77), also called a *comparison*, or else
-//! by *pages*, which are `REQ`s with a limit. Two invariants keep the catch-up complete:
+//! The work is a stack of [`Task`]s, each a filter with a range of time. The main loop advances the top task by one
+//! step of a few requests at a time (`steps.rs`). A task finds its events by reconciliation, also called a *comparison*,
+//! or else by *pages*, which are `REQ`s with a limit. Two invariants keep the catch-up complete:
 //!
 //! - The relay's answer is not assumed to be complete, since any relay may cap it. It settles the time back to its
 //!   oldest event, and the rest becomes a new task, until the relay has nothing older.
@@ -11,113 +11,31 @@
 
 mod additions;
 mod fetching;
+mod local_set;
 mod paging;
 mod probe;
 mod rechecking;
 mod reconciliation;
 mod recovery;
+mod relay_limits;
 mod result_caps;
+mod steps;
+mod task;
 
 use std::{
     collections::{HashSet, VecDeque},
-    sync::Arc,
     time::Duration,
 };
 
-use esker_events_api::{Backoff, Query, sums::PRIVATE};
-use esker_nostr::{Canonical, EventFields as _, EventId, Filter, Keys, PublicKey, kind};
-use serde::{Deserialize, Serialize};
+use esker_events_api::{Backoff, Query};
+use esker_nostr::{EventId, Filter, PublicKey};
 use tokio::time::Instant;
 
-use self::{probe::Probe, reconciliation::Comparison, recovery::RelayLimits};
+pub(crate) use self::task::{Purpose, Task};
+use self::{probe::Probe, reconciliation::Comparison, relay_limits::RelayLimits};
 use crate::{
-    Direction, Error, Failure, Progress, Seen, Synchronisation,
-    options::Options,
-    outbox::RATE_LIMIT_BACKOFF,
-    state::State,
-    status,
-    subscription::OVERLAP,
-    withdrawals::{WITHDRAWALS, expand_lookup},
+    Direction, Seen, options::Options, outbox::RATE_LIMIT_BACKOFF, state::State, subscription::OVERLAP,
 };
-
-/// The events of one filter, in a range of time.
-#[derive(Debug, Clone)]
-pub(crate) struct Task {
-    pub(crate) filter: Filter,
-    pub(crate) direction: Direction,
-    pub(crate) purpose: Purpose,
-    /// The client's filter that the task serves. It is not saved, so it is unknown after a restart.
-    pub(crate) origin: Option<Arc<Filter>>,
-    /// True if the task fetches the events of a filter that a client has just added, until its first page is requested.
-    /// That page goes ahead of the other tasks, because the user is probably waiting for it.
-    is_new_addition: bool,
-    /// Set once reconciliation has failed for this task.
-    by_pages: bool,
-    /// True if the relay is known to have an event whose `created_at` is the filter's `until`. If a page lacks that
-    /// event, the relay treats `until` as exclusive.
-    has_last_second: bool,
-    /// A larger page size, if the events of a single second do not fit in the usual page.
-    page: Option<u64>,
-}
-
-/// The use that a task makes of its filter. Only `Events` can upload.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Purpose {
-    /// Transfers the events that match.
-    Events,
-    /// Downloads the private events of the key's user, which a relay does not list for a filter without kinds.
-    Messages,
-    /// Reads the withdrawals that match, and keeps those whose targets are stored.
-    Deletions,
-    /// Reads the stored events that match, and turns into `Deletions` tasks for the requests that may delete them.
-    /// `since` is the earliest time for which the relay is asked by author.
-    DeletionLookup { since: i64 },
-}
-
-impl Task {
-    pub(crate) fn new(filter: Filter, direction: Direction) -> Self {
-        Self {
-            filter,
-            direction,
-            purpose: Purpose::Events,
-            origin: None,
-            is_new_addition: false,
-            by_pages: false,
-            has_last_second: false,
-            page: None,
-        }
-    }
-
-    pub(crate) fn with_purpose(self, purpose: Purpose) -> Self {
-        Self { purpose, ..self }
-    }
-
-    /// Sets the client's filter that the task serves.
-    pub(crate) fn serving(self, origin: &Arc<Filter>) -> Self {
-        Self {
-            origin: Some(Arc::clone(origin)),
-            ..self
-        }
-    }
-
-    /// Returns `true` if no event can match the task.
-    fn is_empty(&self) -> bool {
-        self.filter.matches_nothing()
-            || self.filter.until.is_some_and(|until| until < 0)
-            || self.filter.limit == Some(0)
-    }
-
-    /// The same task with another filter.
-    pub(crate) fn with(&self, filter: Filter) -> Self {
-        Self {
-            purpose: self.purpose,
-            origin: self.origin.clone(),
-            by_pages: self.by_pages,
-            ..Self::new(filter, self.direction)
-        }
-    }
-}
 
 /// The remaining tasks, and what the catch-up has learned about the relay.
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
@@ -144,11 +62,9 @@ pub(crate) struct CatchUp {
     listed: HashSet<[u8; 8]>,
     /// The back-off that counts the failures since the last progress.
     attempts: Backoff,
-    /// The number of consecutive refusals after which a task was retried with narrower filters. Index 0 counts refused
-    /// pages, and index 1 refused reconciliations.
-    narrowed: [u32; 2],
-    /// The back-off while the relay limits the rate.
-    rate: Backoff,
+    narrowings: Narrowings,
+    /// Applies while the relay limits the rate.
+    rate_backoff: Backoff,
     /// The earliest time of the next step, after a refusal.
     pub(crate) not_before: Instant,
     /// The time that this pass has spent on pages. The pause before a mirror's next pass is a multiple of it.
@@ -157,8 +73,35 @@ pub(crate) struct CatchUp {
     pub(crate) is_whole_pass: bool,
     /// True once a page was read.
     pub(crate) has_paged: bool,
-    /// `Ok` once the relay has served any request. Until then, it holds the last refusal, if any.
-    pub(crate) served_any: Result<(), Option<String>>,
+    pub(crate) access: RelayAccess,
+}
+
+/// Whether the relay serves this pass at all.
+#[derive(PartialEq, Eq)]
+pub(crate) enum RelayAccess {
+    /// It has neither served nor refused a request.
+    Unknown,
+    /// It has served no request, and has refused the last one for this reason.
+    Refused(String),
+    /// It has served at least one request.
+    Served,
+}
+
+/// The consecutive refusals after which a task was retried with narrower filters.
+#[derive(Default)]
+struct Narrowings {
+    of_pages: u32,
+    of_reconciliations: u32,
+}
+
+impl Narrowings {
+    fn count_mut(&mut self, reconciles: bool) -> &mut u32 {
+        if reconciles {
+            &mut self.of_reconciliations
+        } else {
+            &mut self.of_pages
+        }
+    }
 }
 
 /// What is left of the current task.
@@ -179,7 +122,7 @@ struct TaskProgress {
     comparison: Option<Comparison>,
     /// The tasks that follow this one, once they are known.
     next: Option<Vec<Task>>,
-    /// True if the task was given up, so that its end does not reset `narrowed`.
+    /// True if the task was given up, so that its end does not reset its count in `Narrowings`.
     has_failed: bool,
 }
 
@@ -189,7 +132,7 @@ struct Listing {
     /// The events that the relay is known to have.
     except: HashSet<EventId>,
     /// True if the relay is first asked which events of each page it has.
-    asks: bool,
+    asks_relay: bool,
 }
 
 /// The pauses between the attempts of one step.
@@ -208,13 +151,13 @@ impl CatchUp {
             handled: Seen::default(),
             listed: HashSet::new(),
             attempts: RETRY,
-            narrowed: [0; 2],
-            rate: RATE_LIMIT_BACKOFF,
+            narrowings: Narrowings::default(),
+            rate_backoff: RATE_LIMIT_BACKOFF,
             not_before: Instant::now(),
             paging_time: Duration::ZERO,
             is_whole_pass: false,
             has_paged: false,
-            served_any: Err(None),
+            access: RelayAccess::Unknown,
         }
     }
 
@@ -261,7 +204,7 @@ impl CatchUp {
 
     /// Returns `true` if a whole pass has begun, and the relay has neither served nor refused any of it.
     pub(crate) fn is_unread_pass(&self) -> bool {
-        self.is_whole_pass && self.served_any == Err(None)
+        self.is_whole_pass && self.access == RelayAccess::Unknown
     }
 
     /// Empties `handled`, so that later tasks do not skip the events that earlier ones have found.
@@ -377,7 +320,7 @@ impl State {
     /// Resets the back-offs after a step has achieved something.
     fn catch_up_made_progress(&mut self) {
         self.catch_up.attempts.reset();
-        self.catch_up.rate.reset();
+        self.catch_up.rate_backoff.reset();
         self.made_progress();
     }
 
@@ -387,7 +330,7 @@ impl State {
             self.catch_up.work.listing = Some(Listing {
                 query: Query::new([filter]),
                 except,
-                asks: false,
+                asks_relay: false,
             });
         }
     }
@@ -412,214 +355,4 @@ fn message_tasks(filter: &Filter, options: &Options, user: PublicKey) -> Vec<Tas
     };
     let task = |filter| Task::new(filter, Direction::Down).with_purpose(Purpose::Messages);
     filters.into_iter().map(task).collect()
-}
-
-impl Synchronisation<'_> {
-    /// Notes why events may be missing. A mirror also logs each new reason.
-    pub(crate) fn note_possible_gap(&mut self, possible_gap: &str) {
-        if status::add_possible_gap(&mut self.state.catch_up.possible_gaps, possible_gap)
-            && self.mode.is_continuous()
-        {
-            tracing::warn!(reason = possible_gap, "events may be missing");
-        }
-    }
-
-    /// True if the current task fetches withdrawals that the caller's filters do not ask for.
-    fn is_fetching_extra(&self) -> bool {
-        let current = self.state.catch_up.tasks.last();
-        !self.mode.is_client() && current.is_some_and(|task| task.purpose == Purpose::Deletions)
-    }
-
-    /// Takes one step: at most a few requests.
-    pub(crate) async fn catch_up_step(&mut self) -> Result<(), Failure> {
-        if let Some(index) = self.state.catch_up.addition_to_serve() {
-            return self.read_first_page(index).await;
-        }
-
-        let Some(mut task) = self.state.catch_up.tasks.last().cloned() else {
-            // A catch-up without tasks is unfinished only if it has postponed uploads.
-            let filters = self.mode.upload_filters(&self.state).to_vec();
-            self.state.catch_up.begin_pass(&filters, Direction::Up);
-            return Ok(());
-        };
-        // Events older than the horizon are not transferred.
-        task.filter.since = task.filter.since.max((self.options.horizon)());
-        self.check_for_missing_key(&task);
-
-        let is_fetching =
-            !self.state.catch_up.work.needed.is_empty() || !self.state.catch_up.work.asked.is_empty();
-        match self.continue_task(&task, is_fetching).await {
-            Err(failure @ (Failure::Refused(_) | Failure::Lost(_))) => {
-                self.recover(&task, is_fetching, failure).await
-            }
-            // The relay has asked for authentication. The task begins its reconciliation again afterwards.
-            Err(Failure::Challenged) => {
-                self.state.end_comparison();
-                Err(Failure::Challenged)
-            }
-            other => other,
-        }
-    }
-
-    /// Notes a possible gap if a task asks for private events, and the relay has asked for a key that is not their user's.
-    fn check_for_missing_key(&mut self, task: &Task) {
-        let Filter {
-            kinds, authors, tags, ..
-        } = &task.filter;
-        let recipients = tags.iter().find(|condition| condition.name == 'p');
-        // A filter without kinds finds messages by their recipient.
-        let asks_for_private = match kinds {
-            Some(kinds) => PRIVATE.iter().any(|kind| kinds.contains(kind)),
-            None => recipients.is_some(),
-        };
-
-        let peer = &self.state.peer;
-        let serves = |key: PublicKey| match (recipients, authors.as_deref()) {
-            (_, Some([only])) if *only == key => true,
-            (Some(recipients), _) => matches!(&recipients.values[..], [only] if **only == key.to_string()),
-            (None, _) => self.options.has_users_key,
-        };
-        // An app asks for its user's conversations with others.
-        let has_other_key = peer.has_used_keys
-            && !self.mode.is_client()
-            && !peer.keys.as_ref().map(Keys::public).is_some_and(serves);
-
-        if task.direction.downloads() && asks_for_private && (peer.lacks_keys() || has_other_key) {
-            self.state.status.needs_key = true;
-            self.note_possible_gap("the relay asks for authentication, so private events may be missing; give their recipient's key");
-        }
-    }
-
-    /// Does the next piece of a task. Events that were already found come first, which bounds their memory.
-    async fn continue_task(&mut self, task: &Task, is_fetching: bool) -> Result<(), Failure> {
-        let work = &mut self.state.catch_up.work;
-        if is_fetching {
-            self.fetch_needed(task).await
-        } else if !work.pending_uploads.is_empty() {
-            let count = self.state.outbox.free_slots().min(work.pending_uploads.len());
-            for id in work.pending_uploads.drain(..count).collect::<Vec<_>>() {
-                self.queue_upload(id);
-            }
-            Ok(())
-        } else if work.listing.is_some() {
-            self.list_page(task).await
-        } else if work.comparison.is_some() {
-            self.compare(task).await
-        } else if work.next.is_some() && !work.unsent.is_empty() {
-            self.recheck_unsent(task).await
-        } else if let Some(next) = work.next.take() {
-            // The task is finished. Its success ends the series of refusals for the method that it has used.
-            if !work.has_failed {
-                self.state.catch_up.narrowed[usize::from(self.state.catch_up.reconciles(task))] = 0;
-            }
-            self.state.replace_task(next);
-            Ok(())
-        } else {
-            self.start_task(task).await
-        }
-    }
-
-    /// Takes the first step of a task that has no work in progress.
-    async fn start_task(&mut self, task: &Task) -> Result<(), Failure> {
-        if task.is_empty() {
-            self.state.replace_task(Vec::new());
-            Ok(())
-        } else if let Purpose::DeletionLookup { since } = task.purpose {
-            // A deletion request that was discarded before its target arrived must be read again.
-            self.state.catch_up.forget_handled();
-            // The lookup must see the downloads that are still being written.
-            self.store_arrived().await?;
-            // A request to vanish can be found only by its author.
-            let is_client = self.mode.is_client();
-            let kinds: &[u16] = if is_client {
-                &[kind::DELETION]
-            } else {
-                &WITHDRAWALS
-            };
-            let is_from_relay = |id| is_client && self.mode.is_from_relay(id);
-            let next = expand_lookup(&*self.store, &task.filter, since, kinds, is_from_relay).await?;
-            self.state.replace_task(next);
-            Ok(())
-        } else if task.filter.limit.is_some() && !task.direction.downloads() {
-            // This task uploads the store's newest matches. The relay's newest matches may be other events, so the
-            // relay is asked about each id.
-            self.state.list_stored(task, task.filter.clone(), HashSet::new());
-            if let Some(listing) = &mut self.state.catch_up.work.listing {
-                listing.asks = true;
-            }
-            self.state.catch_up.work.next = Some(Vec::new());
-            Ok(())
-        } else if let Some(halves) = self.state.catch_up.limits.split_if_too_long(&task.filter) {
-            self.state.replace_task(halves.map(|half| task.with(half)).into());
-            Ok(())
-        } else if self.state.catch_up.reconciles(task) {
-            self.begin_comparison(task).await
-        } else {
-            self.read_page(task).await
-        }
-    }
-
-    /// Reads the next page of the listing from the store, and queues the events that the relay lacks.
-    async fn list_page(&mut self, task: &Task) -> Result<(), Failure> {
-        let left_out = self.options.excluded_kinds(&task.filter);
-        let Some(listing) = &self.state.catch_up.work.listing else {
-            return Ok(());
-        };
-
-        let page = self.store.page(listing.query.clone()).await?;
-        let events = page
-            .events
-            .iter()
-            .map(|json| Canonical::new(json))
-            .filter(|event| !left_out.contains(&event.kind()));
-        let mut ids: Vec<_> = events
-            .map(|event| event.id())
-            .filter(|id| !listing.except.contains(id))
-            .collect();
-        if listing.asks {
-            let present = self.times_at_relay(task, &ids).await?;
-            ids.retain(|id| !present.contains_key(id));
-        }
-
-        // The listing continues with the next page, or ends if there is none.
-        let listing = self.state.catch_up.work.listing.take();
-        self.state.catch_up.work.listing = listing
-            .zip(page.next)
-            .map(|(listing, query)| Listing { query, ..listing });
-        Ok(self.queue_missing(Direction::Up, ids)?)
-    }
-
-    /// Queues events that only one side has for transfer. A dry run reports them instead.
-    fn queue_missing(&mut self, direction: Direction, mut ids: Vec<EventId>) -> Result<(), Error> {
-        // `add` returns `false` for an event that was queued before.
-        ids.retain(|id| self.state.catch_up.handled.add(*id));
-        if !ids.is_empty() {
-            self.state.catch_up_made_progress();
-        }
-
-        if self.options.is_dry_run {
-            // Chunk 3 is the last 8 of the id's 32 bytes.
-            return Ok(ids
-                .into_iter()
-                .filter(|id| self.state.catch_up.listed.insert(id.0.as_chunks().0[3]))
-                .try_for_each(|id| self.reporter.tell(Progress::Missing(direction, id)))?);
-        }
-
-        let work = &mut self.state.catch_up.work;
-        if direction == Direction::Up {
-            work.pending_uploads.extend(ids);
-        } else {
-            work.needed.extend(ids);
-        }
-        Ok(())
-    }
-
-    /// Queues those of the relay's events for download that the store lacks.
-    async fn queue_downloads(&mut self, mut ids: Vec<EventId>) -> Result<(), Error> {
-        if !ids.is_empty() {
-            let mut is_stored = self.store.contains(ids.clone()).await?.into_iter();
-            ids.retain(|_| is_stored.next() != Some(true));
-        }
-        self.queue_missing(Direction::Down, ids)
-    }
 }

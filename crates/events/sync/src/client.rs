@@ -62,7 +62,7 @@ pub(crate) struct Client {
     interval: Duration,
     settings: watch::Receiver<Settings>,
     replaced_downloads: ReplacedDownloads,
-    /// The app's calls that wait for a *delivery*: the relay's answer to an uploaded event.
+    /// The app's calls that wait for a [`Delivery`](crate::Delivery).
     deliveries: Arc<Deliveries>,
     /// The download filters that the subscriptions were last changed to.
     pub(crate) subscribed: Vec<Filter>,
@@ -172,7 +172,7 @@ impl Client {
         tokio::select! {
             () = self.following.wait(has_free_slots) => {}
             Ok(()) = settings.changed() => {}
-            () = self.deliveries.news.notified() => {}
+            () = self.deliveries.new_call.notified() => {}
         }
     }
 

@@ -18,7 +18,7 @@ use tokio_tungstenite::{
     tungstenite::{self, Message, error::ProtocolError, protocol::WebSocketConfig},
 };
 
-use crate::{Error, Failure, answer::RelayMessage};
+use crate::{Error, Failure, relay_message::RelayMessage};
 
 /// The time limit for connecting, and for sending.
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -51,9 +51,8 @@ pub struct Connection {
     url: String,
     socket: Box<dyn Socket>,
     /// The time of the relay's last message, or of the ping that it has yet to answer.
-    heard: Instant,
-    /// True while a ping is unanswered.
-    has_pinged: bool,
+    last_heard: Instant,
+    awaits_pong: bool,
 }
 
 impl Connection {
@@ -85,8 +84,8 @@ impl Connection {
                 return Ok(Self {
                     url: url.to_owned(),
                     socket: Box::new(socket),
-                    heard: Instant::now(),
-                    has_pinged: false,
+                    last_heard: Instant::now(),
+                    awaits_pong: false,
                 });
             }
             Ok(Err(reason)) => reason,
@@ -120,16 +119,16 @@ impl Connection {
     /// Waits for the next message. A relay that is silent must answer a ping. This is cancel safe.
     pub(crate) async fn receive(&mut self) -> Result<RelayMessage, Failure> {
         loop {
-            let Ok(message) = timeout_at(self.heard + PING_INTERVAL, self.socket.next()).await else {
-                if std::mem::replace(&mut self.has_pinged, true) {
+            let Ok(message) = timeout_at(self.last_heard + PING_INTERVAL, self.socket.next()).await else {
+                if std::mem::replace(&mut self.awaits_pong, true) {
                     return Err(Failure::Lost("the relay is not responding".into()));
                 }
-                self.heard = Instant::now();
+                self.last_heard = Instant::now();
                 self.send_all(vec![Message::Ping(Bytes::new())]).await?;
                 continue;
             };
-            self.heard = Instant::now();
-            self.has_pinged = false;
+            self.last_heard = Instant::now();
+            self.awaits_pong = false;
 
             match message.transpose().map_err(|error| lost(&error))? {
                 Some(Message::Text(text)) => return Ok(RelayMessage::parse(text.as_str())),

@@ -1,7 +1,7 @@
 //! Applies deletion requests that must not gain readers (RELAY-194, 280).
 //!
-//! A deletion request (NIP-09) may name events of a private room (NIP-29), or of a closed relay. Serving it would reveal
-//! them, so it is stored *sealed*: only its author can read it.
+//! A deletion request (NIP-09) may name events of a private room, or of a closed relay. Serving it would reveal them, so
+//! it is stored sealed.
 
 use std::sync::Arc;
 
@@ -77,8 +77,7 @@ pub(crate) async fn stored_targets(
     request: &Event,
     targets: &Targets,
 ) -> Result<Vec<EventId>, Error> {
-    // A request names its targets by id, or by address (kind, author and `d` tag). The filters find the candidates,
-    // and `deletes` decides about each.
+    // The filters find the candidates, and `deletes` decides about each.
     let mut filters: Vec<Filter> = targets.addresses.iter().map(filter_for).collect();
     for ids in targets.ids.chunks(IDS_AT_ONCE) {
         filters.push(Filter::default().ids(ids.to_vec()));
@@ -86,10 +85,8 @@ pub(crate) async fn stored_targets(
 
     let mut ids = Vec::new();
     for chunk in filters.chunks(ADDRESSES_AT_ONCE) {
-        // A reach says which rooms' events a filter may see. This search includes all rooms.
         let reach = Reach::ALL.for_each(chunk);
         let read_page = |query| audience::page(store, query, Arc::clone(&reach));
-        // `unbudgeted` applies the store's time limit to each page, and not to the whole search.
         let mut pager = Pager::unbudgeted(Query::new(chunk.to_vec()));
         while let Some(page) = pager.read(read_page).await? {
             for event in page.events.into_iter().flat_map(Event::from_canonical) {

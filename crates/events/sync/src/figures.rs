@@ -1,4 +1,4 @@
-//! The counters of a synchronisation, which transfers events between the local store and another relay.
+//! The counters of a synchronisation.
 
 use std::collections::BTreeMap;
 

@@ -24,8 +24,7 @@ pub(crate) struct Following {
     tail: Option<LogTail>,
     /// True if the log may have unread changes.
     is_tail_due: bool,
-    /// The notices that the store's observer has collected, and the signal that wakes the mirror for them.
-    news: Arc<(Mutex<StoreNotices>, Notify)>,
+    inbox: Arc<Inbox>,
     /// Keeps the observer registered until it is dropped.
     _observing: Observing,
     /// The ids of the latest events that the relay has sent, which are not sent back.
@@ -52,32 +51,41 @@ pub(crate) enum LogPage {
     Skipped,
 }
 
-fn lock(news: &Mutex<StoreNotices>) -> MutexGuard<'_, StoreNotices> {
-    news.lock().unwrap_or_else(PoisonError::into_inner)
+/// The notices that the store's observer has collected.
+#[derive(Default)]
+struct Inbox {
+    notices: Mutex<StoreNotices>,
+    arrived: Notify,
+}
+
+impl Inbox {
+    fn lock(&self) -> MutexGuard<'_, StoreNotices> {
+        self.notices.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl Following {
     /// Starts to observe the store. The observer adds the id of each ephemeral event to `ephemeral`, so that the event
     /// is recognised if the relay sends it back.
     pub(crate) fn new(store: &Arc<dyn EventStore>, ephemeral: Arc<Seen>) -> Self {
-        let news = Arc::<(Mutex<StoreNotices>, Notify)>::default();
-        let shared = Arc::clone(&news);
+        let inbox = Arc::<Inbox>::default();
+        let shared = Arc::clone(&inbox);
         let observe = move |changes: &[Change]| {
             ephemeral.add_ephemeral(changes);
-            let mut news = lock(&shared.0);
+            let mut notices = shared.lock();
             // The store signals a fail-over with an empty batch.
-            news.has_failed_over |= changes.is_empty();
+            notices.has_failed_over |= changes.is_empty();
             for change in changes {
                 if let Change::Accepted(accepted) = change
                     && accepted.offset.is_none()
-                    && news.ephemeral.len() < MAX_WAITING_EPHEMERAL
+                    && notices.ephemeral.len() < MAX_WAITING_EPHEMERAL
                 {
-                    news.ephemeral.push(Arc::clone(&accepted.event));
+                    notices.ephemeral.push(Arc::clone(&accepted.event));
                 }
             }
 
-            if news.has_failed_over || !news.ephemeral.is_empty() {
-                shared.1.notify_one();
+            if notices.has_failed_over || !notices.ephemeral.is_empty() {
+                shared.arrived.notify_one();
             }
         };
 
@@ -85,7 +93,7 @@ impl Following {
             store: Arc::clone(store),
             tail: None,
             is_tail_due: true,
-            news,
+            inbox,
             _observing: Observing::new(store, observe),
             from_relay: Seen::default(),
             delivered: Seen::default(),
@@ -108,7 +116,7 @@ impl Following {
     }
 
     pub(crate) fn take_notices(&mut self) -> StoreNotices {
-        let notices = mem::take(&mut *lock(&self.news.0));
+        let notices = mem::take(&mut *self.inbox.lock());
         if notices.has_failed_over {
             self.from_relay = Seen::default();
         }
@@ -141,12 +149,12 @@ impl Following {
     /// Waits until the store has news. The log is ignored unless the outbox `has_free_slots`. This is cancel safe.
     pub(crate) async fn wait(&mut self, has_free_slots: bool) {
         let Some(tail) = self.tail.as_ref().filter(|_| has_free_slots) else {
-            return self.news.1.notified().await;
+            return self.inbox.arrived.notified().await;
         };
         if !self.is_tail_due {
             tokio::select! {
                 () = tail.wait() => self.is_tail_due = true,
-                () = self.news.1.notified() => {}
+                () = self.inbox.arrived.notified() => {}
             }
         }
     }

@@ -3,10 +3,9 @@
 //! A connection that has authenticated may receive what the other relay hides from others. So a second connection asks
 //! for the same events as a stranger. Those that it does not get are protected in one of three ways:
 //!
-//! - A reply without its parent is *marked*, so that the store holds it: only its author can read it until the parent
-//!   arrives, and shows whether it belongs to a private room.
-//! - A deletion request is stored in the private room of its targets, or else *sealed*: only its author can read it.
-//! - Any other event is *declined* if it is *exposed*: the local store would not keep it from the same readers.
+//! - A reply without its parent is [marked](held::mark), so that the store holds it.
+//! - A deletion request is stored in the private room of its targets, or else [sealed](audience::sealed).
+//! - Any other event is declined if it is *exposed*: the local store would not keep it from the same readers.
 //!
 //! A store that limits its readers exposes only the events of private rooms. The module `source` tells those from the
 //! other events of a relay that hides everything.
@@ -296,8 +295,7 @@ fn move_into_room(event: &mut Arc<Event>, ancestry: &Ancestry, is_exposed: &Expo
     if event.kind() == kind::DELETION
         && let Some(room) = ancestry.room_of_targets(event)
     {
-        // The room becomes the request's *audience*, which limits its readers. `None` says that it was not stored
-        // before, and `false` that it is not a reply that arrived before its parent.
+        // The request was not stored before, and is not a reply that arrived before its parent.
         let in_room = event.with_audience(room, None, false);
         if !is_exposed(&in_room) {
             *event = Arc::new(in_room);

@@ -3,7 +3,7 @@
 //! Replicates events between a store and a relay (RELAY-29, 46, 47). A [`Synchronisation`] has four parts:
 //!
 //! - `options`: what the caller has chosen.
-//! - `mode`: a *single run*, such as `esker sync`, ends once it has caught up. A `mirror` then keeps transferring new
+//! - `mode`: a *one-shot* sync, such as `esker sync`, ends once it has caught up. A `mirror` then keeps transferring new
 //!   events. So does a `client`, an app's mirror whose filters can change. Each mode plans its own tasks.
 //! - `state`: the work in progress, which is the same in every mode.
 //! - `reporter`: tells the caller and the log about the progress.
@@ -14,6 +14,7 @@
 //!   (NIP-77) or page by page. One traversal of all matching events is a *pass*.
 //! - `sender` uploads the events in the `outbox`, which the catch-up and the store's change log fill.
 //! - `receiver` verifies and stores the events that the catch-up and the `subscription` download.
+//!   The caller's [`Screen`] may *decline* an event in either direction.
 //!
 //! The relay's limits are learnt from its refusals. Each event ends as delivered, refused or waiting. If
 //! unknown events may be missing, the [`Status`] reports a *possible gap*. `sync_position` saves the
@@ -24,13 +25,12 @@
 //! - `following` finds the store's new events, and `subscription` the relay's.
 //! - `refusal` classifies a relay's refusal, and `narrowing` finds filters to ask for instead.
 //! - `holding` hides or declines the downloaded events that would gain readers. `availability` asks who can read them,
-//!   `ancestry` finds the replies that may belong to a *room* (a NIP-29 group), and `source` exempts those that cannot.
+//!   `ancestry` finds the replies that may belong to a room, and `source` exempts those that cannot.
 //!   They query the relay through a `side_reader`, which is a separate connection.
 //! - `withdrawals` fetches the deletion requests and requests to vanish that the filters miss.
-//! - `peer`, `connection` and `answer`: the other relay.
+//! - `peer`, `connection` and `relay_message`: the other relay. Its *live* events are those that its subscriptions bring.
 
 mod ancestry;
-mod answer;
 mod availability;
 mod catch_up;
 mod client;
@@ -47,6 +47,7 @@ mod outbox;
 mod peer;
 mod receiver;
 mod refusal;
+mod relay_message;
 mod reporter;
 mod seen;
 mod sender;
@@ -155,7 +156,7 @@ pub enum Progress<'a> {
     Reconnecting(&'a str, Duration),
 }
 
-/// The number of consecutive failed connection attempts after which a single run ends.
+/// The number of consecutive failed connection attempts after which a one-shot sync ends.
 const CONNECT_ATTEMPTS: u32 = 6;
 
 /// The reason why a step ended early. Every step can be repeated.

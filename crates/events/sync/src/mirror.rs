@@ -38,13 +38,12 @@ pub(crate) struct Mirror {
     is_stale: bool,
     /// The time at which the events that were left out are tried again.
     retry_at: Option<Instant>,
-    /// The pauses for `retry_at`.
-    retry: Backoff,
+    retry_backoff: Backoff,
     /// The earliest start of the next pass after an interrupted one. The requests of that pass may have caused the
     /// interruption, so it is not repeated at once.
     rest_until: Instant,
     /// The pauses for `rest_until`. It is reset by a pass that was not interrupted.
-    rest: Backoff,
+    rest_backoff: Backoff,
 }
 
 impl Mirror {
@@ -55,9 +54,9 @@ impl Mirror {
             next_pass: 0,
             is_stale: true,
             retry_at: None,
-            retry: RETRY,
+            retry_backoff: RETRY,
             rest_until: Instant::now(),
-            rest: INTERRUPTED_PASS_BACKOFF,
+            rest_backoff: INTERRUPTED_PASS_BACKOFF,
         }
     }
 
@@ -104,9 +103,9 @@ impl Mirror {
         // Schedule a retry for as long as events are left out.
         if !state.status.has_left_out() {
             self.retry_at = None;
-            self.retry.reset();
+            self.retry_backoff.reset();
         } else if self.retry_at.is_none() {
-            self.retry_at = Some(Instant::now() + self.retry.pause());
+            self.retry_at = Some(Instant::now() + self.retry_backoff.pause());
         }
         let is_retry = self.retry_at.is_some_and(|at| at <= Instant::now());
         if !self.is_stale && !is_retry {
@@ -131,7 +130,7 @@ impl Mirror {
             state.forget_refusals();
         }
         state.forget_failed_downloads();
-        let was_interrupted = self.rest.taken() > 0;
+        let was_interrupted = self.rest_backoff.taken() > 0;
         state.catch_up.start_over(was_interrupted && !is_retry);
 
         // A poll stands in for the subscription, so it only downloads. A retry is not a poll. Nor is a pass while
@@ -156,9 +155,9 @@ impl Mirror {
         self.next_pass = now.saturating_add_unsigned(pause.as_secs());
         if self.is_stale {
             // A gap during the pass has made another one due, so this pass counts as interrupted.
-            self.rest_until = Instant::now() + self.rest.pause();
+            self.rest_until = Instant::now() + self.rest_backoff.pause();
         } else {
-            self.rest.reset();
+            self.rest_backoff.reset();
         }
     }
 

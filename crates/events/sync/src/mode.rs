@@ -1,4 +1,4 @@
-//! The three ways to run a synchronisation. They transfer events alike, and differ in how they plan the catch-up.
+//! The three modes of a synchronisation. They transfer events alike, and differ in how they plan the catch-up.
 
 use std::future::pending;
 
@@ -9,7 +9,7 @@ use crate::{client::Client, following::Following, mirror::Mirror, options::Optio
 
 pub(crate) enum Mode {
     /// Makes one pass, and ends.
-    SingleRun,
+    OneShot,
     /// Runs forever, and makes a new pass after each interruption.
     Mirror(Box<Mirror>),
     /// An app's mirror. Its filters can change, and after an interruption it fetches only what it has missed.
@@ -19,7 +19,7 @@ pub(crate) enum Mode {
 impl Mode {
     /// Returns `true` if new events are transferred too, without end.
     pub(crate) fn is_continuous(&self) -> bool {
-        !matches!(self, Self::SingleRun)
+        !matches!(self, Self::OneShot)
     }
 
     pub(crate) fn is_client(&self) -> bool {
@@ -28,7 +28,7 @@ impl Mode {
 
     pub(crate) fn following(&self) -> Option<&Following> {
         match self {
-            Self::SingleRun => None,
+            Self::OneShot => None,
             Self::Mirror(mirror) => Some(&mirror.following),
             Self::Client(client) => Some(&client.following),
         }
@@ -36,7 +36,7 @@ impl Mode {
 
     pub(crate) fn following_mut(&mut self) -> Option<&mut Following> {
         match self {
-            Self::SingleRun => None,
+            Self::OneShot => None,
             Self::Mirror(mirror) => Some(&mut mirror.following),
             Self::Client(client) => Some(&mut client.following),
         }
@@ -44,12 +44,12 @@ impl Mode {
 
     pub(crate) fn upload_filters<'a>(&'a self, state: &'a State) -> &'a [Filter] {
         match self {
-            Self::SingleRun | Self::Mirror(_) => &state.filters,
+            Self::OneShot | Self::Mirror(_) => &state.filters,
             Self::Client(client) => &client.uploads,
         }
     }
 
-    /// Returns `true` for the latest events that the relay has sent. A single run does not remember them.
+    /// Returns `true` for the latest events that the relay has sent. A one-shot sync does not remember them.
     pub(crate) fn is_from_relay(&self, id: EventId) -> bool {
         self.following()
             .is_some_and(|following| following.from_relay.has(id))
@@ -64,7 +64,7 @@ impl Mode {
     pub(crate) fn plan_missed_events(&mut self, state: &mut State, options: &Options) {
         let now = options.clock.now();
         match self {
-            Self::SingleRun => {
+            Self::OneShot => {
                 state.plan_since_contact(options.direction);
                 state.contact = Some(now);
             }
@@ -76,7 +76,7 @@ impl Mode {
     /// Begins a pass if one is due. Returns the time at which to call again, if only a pause delays the next pass.
     pub(crate) fn plan_pass(&mut self, state: &mut State, options: &Options) -> Option<Instant> {
         match self {
-            Self::SingleRun => None,
+            Self::OneShot => None,
             Self::Mirror(mirror) => mirror.plan_pass(state, options, options.clock.now()),
             Self::Client(client) => {
                 client.plan_pass(state, options.clock.now());
@@ -88,7 +88,7 @@ impl Mode {
     /// Makes a pass due at once, because the store's log does not tell what has changed.
     pub(crate) fn distrust_log(&mut self) {
         match self {
-            Self::SingleRun => {}
+            Self::OneShot => {}
             Self::Mirror(mirror) => mirror.distrust_log(),
             Self::Client(client) => client.distrusts_log = true,
         }
@@ -97,7 +97,7 @@ impl Mode {
     /// The reasons why events may be missing, apart from those that the catch-up has found.
     pub(crate) fn possible_gaps(&self, state: &State, options: &Options) -> Vec<String> {
         match self {
-            Self::SingleRun => Vec::new(),
+            Self::OneShot => Vec::new(),
             Self::Mirror(mirror) => mirror.possible_gaps(state, options.clock.now()),
             Self::Client(client) => client.possible_gaps(state),
         }
@@ -106,7 +106,7 @@ impl Mode {
     /// Waits for news from the store or the app. This is cancel safe.
     pub(crate) async fn wait(&mut self, has_free_slots: bool) {
         match self {
-            Self::SingleRun => pending().await,
+            Self::OneShot => pending().await,
             Self::Mirror(mirror) => mirror.following.wait(has_free_slots).await,
             Self::Client(client) => client.wait(has_free_slots).await,
         }

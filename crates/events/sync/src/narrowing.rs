@@ -1,7 +1,6 @@
 //! Turns a filter that a relay refuses into filters that it may accept.
 //!
-//! The synchronisation with another relay uses this when that relay refuses a request. Relays word their refusals
-//! freely, so the remedy is guessed from keywords in the text.
+//! Relays word their refusals freely, so the remedy is guessed from keywords in the text.
 
 use esker_nostr::{Filter, SortedList};
 

@@ -12,7 +12,7 @@ pub(crate) struct Options {
     pub(crate) direction: Direction,
     /// A dry run reports the differences, and transfers nothing.
     pub(crate) is_dry_run: bool,
-    /// Whether a single run saves its position. The other modes always do.
+    /// Whether a one-shot sync saves its position. The other modes always do.
     pub(crate) is_resumable: bool,
     /// Whether the requests that withdraw stored events are downloaded, whatever the filters.
     pub(crate) fetches_withdrawals: bool,

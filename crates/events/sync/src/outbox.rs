@@ -1,11 +1,8 @@
 //! The events that wait to be uploaded to another relay, and when each is due. This module does no I/O. The module
 //! `sender` takes a batch, sends it, and reports the relay's answers back.
 //!
-//! Events come from the store's change log, and from the *catch-up*, which searches for older events that the relay
-//! lacks. An event is new, rate-limited, or waiting for a retry, and each state has its own due time.
-//!
-//! The *window* limits the size of a batch. It doubles after each batch that was not rate-limited, and drops to one
-//! event after a rate limit or a lost connection.
+//! Each [`SendState`] has its own due time. The window, which limits the size of a batch, doubles after each batch that
+//! was not rate-limited, and drops to one event after a rate limit or a lost connection.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -37,17 +34,17 @@ pub(crate) struct Outbox {
     sequence_by_id: HashMap<EventId, u64>,
     next_sequence: u64,
     /// The number of entries that wait for a retry.
-    failed: usize,
+    failed_count: usize,
     /// The authors whose events are rate-limited. The limit may be per author, so other authors go ahead.
     limited: HashSet<PublicKey>,
     /// The most new events in one batch, and also the most events that are tried again in it.
     window: usize,
     /// The pauses after a rate limit for which the relay names no wait.
-    rate: Backoff,
+    rate_backoff: Backoff,
     /// The earliest time at which new events are sent.
-    new_from: Instant,
+    new_due_at: Instant,
     /// The earliest time at which rate-limited events are sent.
-    limited_from: Instant,
+    limited_due_at: Instant,
 }
 
 /// One waiting event. A stored event is loaded by its id when it is sent.
@@ -88,12 +85,12 @@ impl Outbox {
             entries: BTreeMap::new(),
             sequence_by_id: HashMap::new(),
             next_sequence: 0,
-            failed: 0,
+            failed_count: 0,
             limited: HashSet::new(),
             window: MAX_WINDOW,
-            rate: RATE_LIMIT_BACKOFF,
-            new_from: Instant::now(),
-            limited_from: Instant::now(),
+            rate_backoff: RATE_LIMIT_BACKOFF,
+            new_due_at: Instant::now(),
+            limited_due_at: Instant::now(),
         }
     }
 
@@ -108,7 +105,7 @@ impl Outbox {
     /// The number of events that a catch-up may add now.
     pub(crate) fn free_slots(&self) -> usize {
         CATCH_UP_CAPACITY
-            .saturating_sub(self.len() - self.failed)
+            .saturating_sub(self.len() - self.failed_count)
             .min(CAPACITY.saturating_sub(self.len()))
     }
 
@@ -152,7 +149,7 @@ impl Outbox {
     }
 
     fn push(&mut self, entry: Entry) {
-        self.failed += usize::from(matches!(entry.state, SendState::Failed(_)));
+        self.failed_count += usize::from(matches!(entry.state, SendState::Failed(_)));
         self.sequence_by_id.insert(entry.id, self.next_sequence);
         self.entries.insert(self.next_sequence, entry);
         self.next_sequence += 1;
@@ -164,7 +161,7 @@ impl Outbox {
 
     pub(crate) fn remove(&mut self, id: EventId) -> Option<Entry> {
         let entry = self.entries.remove(&self.sequence_by_id.remove(&id)?)?;
-        self.failed -= usize::from(matches!(entry.state, SendState::Failed(_)));
+        self.failed_count -= usize::from(matches!(entry.state, SendState::Failed(_)));
         if self.entries.is_empty() {
             self.limited.clear();
         }
@@ -177,7 +174,7 @@ impl Outbox {
             .remove(id)
             .is_some_and(|entry| entry.state == SendState::Limited)
         {
-            self.rate.reset();
+            self.rate_backoff.reset();
         }
     }
 
@@ -193,8 +190,8 @@ impl Outbox {
 
     fn due(&self, entry: &Entry) -> Instant {
         match entry.state {
-            SendState::New => self.new_from,
-            SendState::Limited => self.limited_from,
+            SendState::New => self.new_due_at,
+            SendState::Limited => self.limited_due_at,
             SendState::Failed(at) => at,
         }
     }
@@ -237,11 +234,11 @@ impl Outbox {
     }
 
     /// Schedules another attempt. Returns `false` if the caller must give up, because the event is ephemeral or has
-    /// had `most` attempts. An event that is not in the outbox gives `true`.
-    pub(crate) fn retry(&mut self, id: EventId, most: u32) -> bool {
+    /// had `max_attempts` attempts. An event that is not in the outbox gives `true`.
+    pub(crate) fn retry(&mut self, id: EventId, max_attempts: u32) -> bool {
         let Some(entry) = self.get(id) else { return true };
         let at = Instant::now() + entry.attempts.pause();
-        let retries = entry.attempts.taken() < most && entry.ephemeral.is_none();
+        let retries = entry.attempts.taken() < max_attempts && entry.ephemeral.is_none();
         if retries {
             self.move_to(id, SendState::Failed(at));
         }
@@ -257,15 +254,16 @@ impl Outbox {
 
         self.window = 1;
         // The relay's own wait has a lower bound, so that a wait of zero cannot cause a busy loop.
-        let pause = feedback
-            .wait
-            .map_or_else(|| self.rate.pause(), |wait| wait.max(Duration::from_millis(50)));
-        self.limited_from = Instant::now() + pause;
+        let pause = feedback.wait.map_or_else(
+            || self.rate_backoff.pause(),
+            |wait| wait.max(Duration::from_millis(50)),
+        );
+        self.limited_due_at = Instant::now() + pause;
 
         for (id, author) in &feedback.limited {
             // The limit may apply to the whole connection, so each newly limited author pauses all events.
             if self.limited.insert(*author) {
-                self.new_from = self.limited_from;
+                self.new_due_at = self.limited_due_at;
             }
             self.move_to(*id, SendState::Limited);
         }

@@ -1,29 +1,31 @@
 //! The client side of the protocol with the other relay of a synchronisation.
 //!
-//! A `Peer` outlives its connections, and a `Session` is the state of one connection. Only one request is awaited
-//! at a time. Messages that do not belong to it arrive in between, and `receive` records them for later: challenges
-//! (NIP-42), notices, and *live* events, which come from the long-lived subscriptions for new events. The
-//! synchronisation's main loop collects those records with the `take_…` methods.
+//! A [`Peer`] outlives its connections, and a [`Session`] is the state of one connection. Only one request is awaited
+//! at a time. Messages that do not belong to it arrive in between, and `receive` records them for later: challenges,
+//! notices, and live events. The main loop collects those records with the `take_…` methods.
 //!
-//! A *request* is a message, or a batch of messages, that the relay should answer. A failed request is either
-//! `Failure::Refused`, which leaves the connection usable, or `Failure::Lost`, which needs a new connection.
+//! A failed request is either `Failure::Refused`, which leaves the connection usable, or `Failure::Lost`, which needs a
+//! new connection.
 //!
 //! Some relays hang up on a message that is too large, without saying why. `sent_bytes` and `accepted_bytes` tell
 //! whether that may be the cause of a lost connection.
 
+mod authentication;
+mod subscriptions;
+
 use std::{mem, sync::Arc, time::Duration};
 
-use esker_events_api::{BoxFuture, Clock};
+use esker_events_api::BoxFuture;
 use esker_external::Connector;
-use esker_nostr::{EventFields as _, Filter, Keys, kind};
+use esker_nostr::{EventFields as _, Filter, Keys};
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
     Connection, Error, Failure,
-    answer::{Hints, RelayMessage},
     client::reconnection::ReconnectRequests,
     connection::dialer,
     refusal::{RefusalCause, RelayRefusal},
+    relay_message::{Hints, RelayMessage},
 };
 
 /// The time limit for each answer. A relay without an index needs long for its first one.
@@ -65,7 +67,7 @@ pub(crate) struct Peer {
     arrived: Vec<Vec<u8>>,
     arrived_bytes: usize,
     /// The number of `EVENT` messages without a valid event. The main loop takes this count, and resets it.
-    pub(crate) broken: u64,
+    pub(crate) broken_events: u64,
 }
 
 /// The state of one connection.
@@ -81,14 +83,19 @@ pub(crate) struct Session {
     notice: Option<String>,
     /// The messages that close earlier requests. They are sent with the next request.
     closing: Vec<String>,
-    /// The ids and filters of the subscriptions for new events.
-    live: Vec<(String, Filter)>,
+    live: Vec<LiveSubscription>,
     /// The reason for which the relay has closed one of the subscriptions in `live`.
     live_ended: Option<RelayRefusal>,
     /// The id of a reconciliation (NIP-77) whose first answer took too long, and is no longer awaited.
     overdue: Option<String>,
     /// True if the answer of the `overdue` reconciliation has arrived after all.
     has_late_answer: bool,
+}
+
+/// An open subscription for new events.
+struct LiveSubscription {
+    id: String,
+    filter: Filter,
 }
 
 /// A part of the answer to a `REQ`.
@@ -143,7 +150,7 @@ impl Peer {
             accepted_bytes: 1024,
             arrived: Vec::new(),
             arrived_bytes: 0,
-            broken: 0,
+            broken_events: 0,
         }
     }
 
@@ -216,7 +223,7 @@ impl Peer {
             } else {
                 None
             };
-            let Some(answer) = received else {
+            let Some(message) = received else {
                 return Err(match (self.session()?.notice.take(), refusal_timeout) {
                     (Some(notice), _) => Failure::Refused(RelayRefusal::notice(notice)),
                     (None, Some(_)) => {
@@ -226,7 +233,7 @@ impl Peer {
                 });
             };
 
-            if let Some(answer) = answer?.filter(&belongs) {
+            if let Some(answer) = message?.filter(&belongs) {
                 self.accepted_bytes = self.accepted_bytes.max(self.sent_bytes);
                 return match answer {
                     RelayMessage::Closed(_, reason) => Err(Failure::Refused(RelayRefusal::of(reason))),
@@ -243,12 +250,12 @@ impl Peer {
         let has_keys = self.keys.is_some();
         let requests = self.reconnect_requests.clone();
         let session = self.session()?;
-        let answer = requests.interrupt(session.connection.receive()).await??;
-        let is_live = answer
+        let message = requests.interrupt(session.connection.receive()).await??;
+        let is_live = message
             .request()
-            .is_some_and(|id| session.live.iter().any(|(live, _)| live == id));
+            .is_some_and(|id| session.live.iter().any(|live| live.id == id));
 
-        match answer {
+        match message {
             RelayMessage::Event(_, json) if is_live => {
                 self.arrived_bytes += json.len();
                 self.arrived.push(json);
@@ -276,101 +283,10 @@ impl Peer {
                 tracing::debug!(notice, "the relay sent a notice");
                 session.notice = Some(notice);
             }
-            RelayMessage::BrokenEvent => self.broken += 1,
-            answer => return Ok(Some(answer)),
+            RelayMessage::BrokenEvent => self.broken_events += 1,
+            message => return Ok(Some(message)),
         }
         Ok(None)
-    }
-
-    /// Returns `true` if the relay has sent a challenge, and there are no keys to answer it.
-    pub(crate) fn lacks_keys(&self) -> bool {
-        self.keys.is_none()
-            && self
-                .session
-                .as_ref()
-                .is_some_and(|session| session.challenge.is_some())
-    }
-
-    /// Returns `true` if this connection has answered a challenge, and the relay has not refused the key.
-    pub(crate) fn is_authenticated(&self) -> bool {
-        self.session
-            .as_ref()
-            .is_some_and(|session| session.has_authenticated && session.key_refusal.is_none())
-    }
-
-    /// Answers the relay's challenge (NIP-42). Returns `false` if there are no keys or no challenge, and otherwise
-    /// `true`, even if the relay refuses the key.
-    pub(crate) async fn authenticate(&mut self, clock: &Clock) -> Result<bool, Failure> {
-        let Some(keys) = self.keys.clone() else {
-            return Ok(false);
-        };
-
-        let deadline = Instant::now() + SHORT_TIMEOUT;
-        // Some relays refuse a request first, and send the challenge afterwards, so wait a moment for it.
-        while !self.session()?.has_authenticated
-            && self.session()?.challenge.is_none()
-            && Instant::now() < deadline
-        {
-            let received = timeout_at(deadline, self.receive()).await;
-            if let Ok(Err(failure @ (Failure::Lost(_) | Failure::Interrupted))) = received {
-                return Err(failure);
-            }
-        }
-
-        let session = self.session()?;
-        session.has_authenticated |= session.challenge.is_some();
-        let Some(challenge) = session.challenge.take() else {
-            return Ok(false);
-        };
-
-        self.has_used_keys = true;
-        let event = keys.sign(
-            kind::AUTH,
-            clock.now(),
-            &[vec!["relay", &self.url], vec!["challenge", &challenge]],
-            "",
-        );
-        self.send(vec![format!(
-            r#"["AUTH",{}]"#,
-            String::from_utf8_lossy(event.json())
-        )])
-        .await?;
-
-        let answer = self.answer(
-            Some(SHORT_TIMEOUT),
-            |answer| matches!(answer, RelayMessage::Ok(id, ..) if *id == Some(event.id())),
-        );
-        let refusal = match answer.await {
-            Ok(RelayMessage::Ok(_, false, reason)) => Some(reason.text),
-            // Old relays send no `OK` for an `AUTH`.
-            Ok(_) | Err(Failure::Refused(_)) => None,
-            Err(failure) => return Err(failure),
-        };
-
-        if let Some(reason) = &refusal {
-            tracing::warn!(reason, "the relay did not accept the authentication");
-        }
-        self.session()?.key_refusal = refusal;
-        Ok(true)
-    }
-
-    /// Returns a refusal's text. If the refusal is about authentication or says `restricted`, adds which key was used,
-    /// or why authentication failed.
-    pub(crate) fn explain(&self, refusal: &RelayRefusal) -> String {
-        let text = &refusal.text;
-        let key_refusal = self
-            .session
-            .as_ref()
-            .and_then(|session| session.key_refusal.as_ref());
-        match (&self.keys, key_refusal) {
-            _ if refusal.cause != RefusalCause::Auth && !refusal.mentions(&["restricted"]) => text.clone(),
-            (Some(_), Some(reason)) => format!("{text} (authentication failed: {reason})"),
-            (Some(keys), None) => format!("{text} (the key is {})", esker_nostr::nip19::npub(keys.public())),
-            (None, _) if refusal.cause == RefusalCause::Auth => {
-                format!("{text} (no key was given to authenticate with)")
-            }
-            (None, _) => text.clone(),
-        }
     }
 
     /// Sends a `REQ`, which is closed with the next request.
@@ -414,50 +330,6 @@ impl Peer {
         }
     }
 
-    /// Subscribes to the new events of a filter, unless this connection already has.
-    pub(crate) async fn subscribe(&mut self, filter: &Filter) -> Result<(), Failure> {
-        if self.session()?.live.iter().any(|(_, live)| live == filter) {
-            return Ok(());
-        }
-
-        // Stored events are not wanted, but the limit is 1: with a limit of 0, nostr-rs-relay sends no `EOSE`, and so
-        // no sign that it has agreed. Events before the `EOSE` are kept as live ones.
-        let mut request = self.request(&filter.clone().limit(1)).await?;
-        let deadline = Instant::now() + ANSWER_TIMEOUT;
-        while Instant::now() < deadline {
-            match self.next(&mut request).await {
-                Ok(ResponsePart::Event(json)) if self.arrived_bytes < MAX_ARRIVED_BYTES => {
-                    self.arrived_bytes += json.len();
-                    self.arrived.push(json);
-                }
-                Ok(_) => break,
-                Err(failure) => return Err(failure),
-            }
-        }
-
-        // `request` has queued a `CLOSE`, but this subscription must stay open.
-        let session = self.session()?;
-        let close = closing_message("CLOSE", &request.id);
-        session.closing.retain(|message| *message != close);
-        session.live.push((request.id, filter.clone()));
-        Ok(())
-    }
-
-    /// Closes the subscriptions for new events.
-    pub(crate) fn unsubscribe(&mut self) {
-        self.retain_subscriptions(|_| false);
-    }
-
-    /// Closes the subscriptions for new events whose filters are not needed.
-    pub(crate) fn retain_subscriptions(&mut self, is_needed: impl Fn(&Filter) -> bool) {
-        if let Some(session) = &mut self.session {
-            let unneeded = session.live.extract_if(.., |(_, filter)| !is_needed(filter));
-            session
-                .closing
-                .extend(unneeded.map(|(id, _)| closing_message("CLOSE", &id)));
-        }
-    }
-
     /// Watches for a late first answer of a reconciliation, which is then closed.
     pub(crate) fn watch_overdue(&mut self, id: &str) {
         if let Some(session) = &mut self.session {
@@ -470,22 +342,6 @@ impl Peer {
         self.session
             .as_mut()
             .is_some_and(|session| mem::take(&mut session.has_late_answer))
-    }
-
-    /// The number of subscriptions for new events.
-    pub(crate) fn subscriptions(&self) -> usize {
-        self.session.as_ref().map_or(0, |session| session.live.len())
-    }
-
-    /// The reason for which the relay has ended a subscription for new events since the last call.
-    pub(crate) fn take_ended(&mut self) -> Option<RelayRefusal> {
-        self.session.as_mut()?.live_ended.take()
-    }
-
-    /// The live events since the last call.
-    pub(crate) fn take_arrived(&mut self) -> Vec<Vec<u8>> {
-        self.arrived_bytes = 0;
-        mem::take(&mut self.arrived)
     }
 }
 

@@ -1,9 +1,8 @@
 //! Verifies and stores the events that a synchronisation downloads from another relay, while further ones arrive.
 //!
 //! Each batch has its own task. Batches are verified in parallel, but each waits for its predecessor before its
-//! remaining steps, so events reach the store in the order of their arrival. Those steps are the *screen*, which is
-//! the caller's check of each event; the `ReplyMarker`, which hides or drops events that may belong to a private
-//! room (a NIP-29 group); and the insert. An event that the screen or the marker drops is *declined*.
+//! remaining steps, so events reach the store in the order of their arrival. Those steps are the caller's [`Screen`], the
+//! [`ReplyMarker`], which hides or declines events that would gain readers, and the insert.
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -41,9 +40,9 @@ const REMOVED_MEANWHILE: &str = "removed at the relay meanwhile";
 /// The downloaded events that are not stored yet.
 #[derive(Default)]
 pub(crate) struct Receiver {
-    /// The batch that is being filled. `bytes` is the size of its JSON.
+    /// The batch that is being filled.
     batch: Vec<Event>,
-    bytes: usize,
+    batch_bytes: usize,
     /// The tasks of the batches in flight, oldest first.
     storing: VecDeque<JoinHandle<Result<BatchResult, StoreError>>>,
     /// Resolves when the store has been given the last batch, so that batches keep their order.
@@ -62,7 +61,7 @@ pub(crate) struct BatchResult {
     pub(crate) removed_meanwhile: u64,
     /// The key's own events that the relay hides from strangers, and that anybody can read here.
     pub(crate) published: HashSet<EventId>,
-    /// The store's answer for each event that it was given.
+    /// The store's outcome for each event that it was given.
     outcomes: Vec<Outcome>,
 }
 
@@ -104,9 +103,9 @@ impl Synchronisation<'_> {
         if let Some(following) = self.mode.following() {
             following.from_relay.add(event.id());
         }
-        self.state.receiver.bytes += event.json().len();
+        self.state.receiver.batch_bytes += event.json().len();
         self.state.receiver.batch.push(event);
-        if self.state.receiver.batch.len() >= BATCH_EVENTS || self.state.receiver.bytes >= BATCH_BYTES {
+        if self.state.receiver.batch.len() >= BATCH_EVENTS || self.state.receiver.batch_bytes >= BATCH_BYTES {
             self.begin_storing().await?;
         }
         Ok(())
@@ -162,9 +161,9 @@ impl Synchronisation<'_> {
             let marker = self.state.holding.marker(&self.options, &self.state.peer);
             let events = mem::take(&mut self.state.receiver.batch);
             let before = self.state.receiver.last_batch_submitted.replace(submitted);
-            self.state.receiver.bytes = 0;
+            self.state.receiver.batch_bytes = 0;
 
-            self.state.receiver.storing.push_back(tokio::spawn(store(
+            self.state.receiver.storing.push_back(tokio::spawn(store_batch(
                 Arc::clone(&self.store),
                 events,
                 screen,
@@ -245,7 +244,7 @@ impl Synchronisation<'_> {
 
 /// Verifies, screens and inserts one batch. It waits for the previous batch through `before`, and releases
 /// the next one by dropping `done`.
-async fn store(
+async fn store_batch(
     store: Arc<dyn EventStore>,
     mut events: Vec<Event>,
     screen: Option<Screen>,

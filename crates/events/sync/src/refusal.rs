@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::answer::StatedReason;
+use crate::relay_message::StatedReason;
 
 /// The longest wait that a relay can ask for.
 const WAIT_MAX: Duration = Duration::from_hours(1);
@@ -41,7 +41,7 @@ pub(crate) enum RefusalCause {
 }
 
 /// Phrases that ask the client to slow down.
-const RATE: &[&str] = &[
+const RATE_PHRASES: &[&str] = &[
     "rate-limit",
     "rate limit",
     "ratelimit",
@@ -51,9 +51,9 @@ const RATE: &[&str] = &[
     "too many requests",
 ];
 /// Words that show that "subscription" means a paid plan, and not a `REQ`.
-const PAYMENT: &[&str] = &["paid", "pay", "premium", "buy", "sats", "quota"];
+const PAYMENT_PHRASES: &[&str] = &["paid", "pay", "premium", "buy", "sats", "quota"];
 /// Phrases that say that a request or its result is too large.
-const SIZE: &[&str] = &[
+const SIZE_PHRASES: &[&str] = &[
     "too many",
     "too large",
     "too big",
@@ -145,7 +145,7 @@ impl RelayRefusal {
                 RefusalCause::Size
             }
             "restricted" | "invalid" | "pow" | "payment-required" => RefusalCause::Permanent,
-            _ if self.has_phrase(RATE) => RefusalCause::Rate,
+            _ if self.has_phrase(RATE_PHRASES) => RefusalCause::Rate,
             _ if self.is_about_size() => RefusalCause::Size,
             _ if (self.is_error() || self.is_notice) && !self.mentions(NOT_UNDERSTOOD) => {
                 RefusalCause::Transient
@@ -163,7 +163,7 @@ impl RelayRefusal {
     fn is_about_size(&self) -> bool {
         // `limited to 20 filters` is about size, but `limited to members` is about permission.
         let limited_to = self.words.split_once("limited to ");
-        self.has_phrase(SIZE) && limited_to.is_none_or(|(_, rest)| rest.starts_with(char::is_numeric))
+        self.has_phrase(SIZE_PHRASES) && limited_to.is_none_or(|(_, rest)| rest.starts_with(char::is_numeric))
     }
 
     /// Returns `true` if the text contains any of these lower-case strings.
@@ -184,7 +184,7 @@ impl RelayRefusal {
     /// Returns `true` if this connection has too many subscriptions.
     pub(crate) fn is_about_subscriptions(&self) -> bool {
         let is_counted = self.mentions(&["concurrent", "too many subscriptions"])
-            || self.mentions(&["subscriptions"]) && !self.has_phrase(PAYMENT);
+            || self.mentions(&["subscriptions"]) && !self.has_phrase(PAYMENT_PHRASES);
         is_counted && self.is_about_size()
     }
 

@@ -12,12 +12,18 @@ use esker_nostr::{EventFields as _, EventId};
 const CAPACITY: usize = 50_000;
 
 /// The ids of recently seen events. When the set is full, it forgets the oldest.
-/// The set serves lookups, and the queue holds the same ids in the order of their arrival.
 #[derive(Debug, Default)]
-pub struct Seen(Mutex<(HashSet<EventId>, VecDeque<EventId>)>);
+pub struct Seen(Mutex<SeenIds>);
+
+#[derive(Debug, Default)]
+struct SeenIds {
+    known: HashSet<EventId>,
+    /// The same ids, in the order of their arrival.
+    order: VecDeque<EventId>,
+}
 
 impl Seen {
-    fn lock(&self) -> MutexGuard<'_, (HashSet<EventId>, VecDeque<EventId>)> {
+    fn lock(&self) -> MutexGuard<'_, SeenIds> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -36,7 +42,7 @@ impl Seen {
 
     /// Remembers an id, and returns whether it is new.
     pub(crate) fn add(&self, id: EventId) -> bool {
-        let (known, order) = &mut *self.lock();
+        let SeenIds { known, order } = &mut *self.lock();
         if !known.insert(id) {
             return false;
         }
@@ -51,6 +57,6 @@ impl Seen {
     }
 
     pub(crate) fn has(&self, id: EventId) -> bool {
-        self.lock().0.contains(&id)
+        self.lock().known.contains(&id)
     }
 }

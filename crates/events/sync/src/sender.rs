@@ -1,23 +1,24 @@
-//! Fills the outbox with the store's new events, uploads it in batches, and handles the relay's `OK` for each event
-//! (RELAY-46). An event ends as delivered or as refused, or stays in the outbox for another attempt.
+//! Uploads the outbox in batches, and handles the relay's `OK` for each event (RELAY-46). An event ends as delivered or
+//! as refused, or stays in the outbox for another attempt. `queueing.rs` fills the outbox.
 //!
 //! `State::refused` remembers the events that were given up, and `Status::refused` tallies them by the prefix of their
 //! reasons. Both shrink when an event is delivered after all, whereas the status's figures are running totals.
 
+mod queueing;
+
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use esker_events_api::{Change, Error as StoreError, PageLimits, Query, ReasonPrefix};
+use esker_events_api::{Error as StoreError, PageLimits, Query, ReasonPrefix};
 use esker_nostr::{Event, EventFields as _, EventId, Filter, kind};
 use tokio::time::Instant;
 
 use crate::{
-    Delivery, Error, Failure, Synchronisation,
-    answer::RelayMessage,
-    following::LogPage,
+    Delivery, Failure, Synchronisation,
     mode::Mode,
     outbox::RateLimitFeedback,
     peer::SHORT_TIMEOUT,
     refusal::{RefusalCause, RelayRefusal},
+    relay_message::RelayMessage,
     state::State,
     status,
 };
@@ -29,13 +30,10 @@ const BATCH_LIMITS: PageLimits = PageLimits {
     time: Duration::MAX,
 };
 
-/// The most pages of the log that are read between two steps.
-const LOG_PAGES_PER_STEP: usize = 16;
-
 /// The time limit for each answer. All other work waits meanwhile.
 const OK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The attempts for an event that the relay answers with an error: in a single run, and in a mirror, where
+/// The attempts for an event that the relay answers with an error: in a one-shot sync, and in a mirror, where
 /// they take half an hour.
 const ATTEMPTS: u32 = 4;
 const MIRROR_ATTEMPTS: u32 = 13;
@@ -54,6 +52,15 @@ pub(crate) struct Refused {
     key: Option<String>,
     /// False if the relay may take it in the next pass.
     is_permanent: bool,
+}
+
+/// How certain it is that a refusal concerns an event.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attribution {
+    /// The refusal names the event.
+    Certain,
+    /// It is a `NOTICE` or a lost connection.
+    Presumed,
 }
 
 type Batch = HashMap<EventId, Arc<Event>>;
@@ -79,80 +86,6 @@ impl State {
 }
 
 impl Synchronisation<'_> {
-    /// Puts the store's new events into the outbox, whether or not the relay can be reached.
-    pub(crate) async fn follow_store(&mut self) -> Result<(), Error> {
-        let Some(following) = self.mode.following_mut() else {
-            return Ok(());
-        };
-
-        let notices = following.take_notices();
-        if notices.has_failed_over {
-            tracing::warn!("the store has failed over, so all events are compared again");
-            self.mode.distrust_log();
-        }
-
-        // An ephemeral event is of no use later, so it is dropped if it cannot be sent now.
-        for event in notices.ephemeral {
-            if self.options.direction.uploads()
-                && self.state.peer.session.is_some()
-                && !self.state.outbox.is_full()
-                && self.is_for_relay(&event)
-            {
-                self.state.outbox.add_ephemeral(event);
-            }
-        }
-
-        for _ in 0..LOG_PAGES_PER_STEP {
-            let Some(following) = self.mode.following_mut() else {
-                break;
-            };
-            match following.read_log(!self.state.outbox.is_full()).await? {
-                Some(LogPage::Changes(changes)) => self.queue_accepted(&changes),
-                Some(LogPage::Skipped) => self.mode.distrust_log(),
-                None => break,
-            }
-        }
-        Ok(())
-    }
-
-    fn queue_accepted(&mut self, changes: &[Change]) {
-        for change in changes {
-            let Change::Accepted(accepted) = change else {
-                continue;
-            };
-            if let Mode::Client(client) = &mut self.mode {
-                client.note_arrival(&self.state.filters, &accepted.event);
-            }
-            if self.is_for_relay(&accepted.event) {
-                self.queue_upload(accepted.event.id());
-            }
-        }
-    }
-
-    /// Returns `true` if an event matches an upload filter, and did not come from the relay.
-    fn is_for_relay(&self, event: &Event) -> bool {
-        let is_meant = |filter: &Filter| {
-            filter.matches(event) && !self.options.excluded_kinds(filter).contains(&event.kind())
-        };
-        self.mode.upload_filters(&self.state).iter().any(is_meant) && !self.mode.is_from_relay(event.id())
-    }
-
-    /// Puts a stored event into the outbox, unless the relay has just accepted it or permanently refused it.
-    pub(crate) fn queue_upload(&mut self, id: EventId) {
-        let is_delivered = self
-            .mode
-            .following()
-            .is_some_and(|following| following.delivered.has(id));
-        let is_refused = self
-            .state
-            .refused
-            .get(&id)
-            .is_some_and(|refused| refused.is_permanent);
-        if !is_delivered && !is_refused {
-            self.state.outbox.add(id);
-        }
-    }
-
     /// Gives up an event that is gone, or that no longer matches.
     fn withdraw(&mut self, id: EventId) {
         self.state.outbox.remove(id);
@@ -194,10 +127,10 @@ impl Synchronisation<'_> {
 
         for event in unanswered.into_values() {
             let Some(refusal) = &refusal else { break };
-            // A lone event takes the blame, and a rate limit applies to all events (`false`: not certain). Otherwise
-            // any event of the batch may have caused the failure, so each is retried alone to find out which.
+            // A lone event takes the blame, and a rate limit applies to all events. Otherwise any event of the batch
+            // may have caused the failure, so each is retried alone to find out which.
             if is_alone || refusal.cause == RefusalCause::Rate {
-                self.handle_refusal(&event, refusal, false, &mut feedback);
+                self.handle_refusal(&event, refusal, Attribution::Presumed, &mut feedback);
             } else if let Some(entry) = self.state.outbox.get(event.id()) {
                 entry.is_sent_alone = true;
             }
@@ -277,7 +210,7 @@ impl Synchronisation<'_> {
             self.handle_refusal(
                 event,
                 &RelayRefusal::own(RefusalCause::Transient, reason),
-                true,
+                Attribution::Certain,
                 &mut RateLimitFeedback::default(),
             );
         } else {
@@ -321,12 +254,11 @@ impl Synchronisation<'_> {
             self.state.peer.accepted_bytes = self.state.peer.accepted_bytes.max(message_bytes);
 
             let refusal = RelayRefusal::of(reason);
-            // `is_delivery` is true for a refusal that leaves nothing to do, such as `duplicate:`.
             if is_taken || refusal.is_delivery() {
                 self.delivered(id);
             } else {
                 needs_auth |= refusal.cause == RefusalCause::Auth;
-                self.handle_refusal(&event, &refusal, true, feedback);
+                self.handle_refusal(&event, &refusal, Attribution::Certain, feedback);
             }
         }
 
@@ -352,15 +284,15 @@ impl Synchronisation<'_> {
         self.state.made_progress();
     }
 
-    /// Schedules another attempt for an event, or counts it as refused. `is_certain` means that the refusal
-    /// names the event, unlike a `NOTICE` or a lost connection.
+    /// Schedules another attempt for an event, or counts it as refused.
     fn handle_refusal(
         &mut self,
         event: &Event,
         refusal: &RelayRefusal,
-        is_certain: bool,
+        attribution: Attribution,
         feedback: &mut RateLimitFeedback,
     ) {
+        let is_certain = attribution == Attribution::Certain;
         self.state.status.needs_key |= refusal.asks_for_key();
         let id = event.id();
         let reason = self.state.peer.explain(refusal);

@@ -1,13 +1,10 @@
-//! An extra connection to the other relay of a synchronisation, which checks a batch of downloaded events while the
-//! main connection is busy.
+//! An extra connection to the other relay, which checks a batch of downloaded events while the main connection is busy.
+//! There are two kinds of reader:
 //!
-//! A *synchronisation* copies events between the local store and another relay, the `Peer`. A *room* is a NIP-29 group,
-//! and a reply to an event of a private room must stay private too. There are two kinds of reader:
-//!
-//! - A *stranger* learns which events the relay serves to everybody. If the relay demands a key, it makes a new one. An
-//!   event that it misses counts as private, which is safe.
-//! - An *authenticated* reader looks up the events of rooms and the ancestors of replies. A missed event could make a
-//!   private reply look public, so this reader fails rather than miss one.
+//! - A [stranger](SideReader::stranger) learns which events the relay serves to everybody. If the relay demands a key, it
+//!   makes a new one. An event that it misses counts as private, which is safe.
+//! - An [authenticated](SideReader::authenticated) reader looks up the events of rooms and the ancestors of replies. A
+//!   missed event could make a private reply look public, so this reader fails rather than miss one.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -49,10 +46,10 @@ pub(crate) struct SideReader {
 }
 
 impl SideReader {
-    /// A reader without rights. It connects in the same way as the main connection, `first`.
-    pub(crate) fn stranger(first: &Peer, clock: Clock) -> Self {
-        let mut peer = Peer::new(&first.url);
-        peer.connect = Arc::clone(&first.connect);
+    /// A reader without rights. It connects in the same way as the main connection, `main`.
+    pub(crate) fn stranger(main: &Peer, clock: Clock) -> Self {
+        let mut peer = Peer::new(&main.url);
+        peer.connect = Arc::clone(&main.connect);
         Self {
             peer,
             clock,
@@ -60,10 +57,10 @@ impl SideReader {
         }
     }
 
-    /// A reader with the keys of the main connection, `first`. It fails rather than miss an event.
-    pub(crate) fn authenticated(first: &Peer, clock: Clock) -> Self {
-        let mut reader = Self::stranger(first, clock);
-        reader.peer.keys.clone_from(&first.keys);
+    /// A reader with the keys of the main connection, `main`. It fails rather than miss an event.
+    pub(crate) fn authenticated(main: &Peer, clock: Clock) -> Self {
+        let mut reader = Self::stranger(main, clock);
+        reader.peer.keys.clone_from(&main.keys);
         reader.is_stranger = false;
         reader
     }

@@ -1,9 +1,8 @@
-//! Recognises the downloaded events that cannot belong to a private room (a NIP-29 group), and so need no
-//! protection. They are called *ordinary*, and the relay that they come from is the *source* (RELAY-196).
+//! Recognises the ordinary downloads: those that cannot belong to a private room, and so need no protection (RELAY-196).
 //!
-//! A reply belongs to the room of its ancestors. The module `holding` treats a downloaded reply as possibly private, a
-//! *suspect*, if the source hides it from anonymous readers. But a relay for members only hides all its events, so
-//! this module adds a second check:
+//! A reply belongs to the room of its ancestors. The module `holding` suspects a downloaded reply of being private if the
+//! other relay, its source, hides it from anonymous readers. But a relay for members only hides all its events, so this
+//! module adds a second check:
 //!
 //! - If the source hosts rooms, all suspects remain suspects.
 //! - Otherwise it can only have private events that it has copied from another relay's room. The module `threads`
@@ -11,7 +10,7 @@
 //! - If the source is known to have such copies (the module `room_events`), a suspect with a missing ancestor is not
 //!   cleared, because that ancestor may have been in a room (RELAY-222).
 //!
-//! After a check has found rooms or has failed, the checks *pause* for a minute, and no suspect is cleared.
+//! After a check has found rooms or has failed, the checks pause for a minute, and no suspect is cleared.
 
 pub(crate) mod document;
 pub(crate) mod room_events;

@@ -19,7 +19,7 @@ pub(crate) struct State {
     pub(crate) is_catching_up: bool,
     /// The last reason for which the catch-up had to wait.
     pub(crate) last_refusal: Option<String>,
-    /// Has no filters in a single run.
+    /// Has no filters in a one-shot sync.
     pub(crate) subscription: Subscription,
     /// The time of the last contact with the relay, in unix seconds. Every event that reached the relay before then is
     /// either stored or covered by a task.

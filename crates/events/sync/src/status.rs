@@ -1,8 +1,4 @@
 //! What a synchronisation has achieved, and what it has left out (RELAY-47).
-//!
-//! A synchronisation transfers events between the local store and another relay. A *single run* ends once it has
-//! caught up, and a *mirror* goes on. A *pass* is one comparison of all matching events. An event is *refused* if
-//! the other relay rejects it, and *declined* if a local rule stops its download or upload.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -34,8 +30,8 @@ pub struct Status {
     pub declined: BTreeMap<String, Tally>,
     /// The possible gaps: reasons why further, unknown events may be missing.
     pub doubts: Vec<String>,
-    /// True if a single run has continued an interrupted one. Backdated events that arrived in between are
-    /// left to the next run.
+    /// True if a one-shot sync has continued an interrupted one. Backdated events that arrived in between are
+    /// left to the next sync.
     pub has_resumed: bool,
     /// The stored events of the authenticated key that the relay hides from strangers, and that anybody can read here.
     #[doc(hidden)]

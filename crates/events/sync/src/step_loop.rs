@@ -11,11 +11,11 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    CONNECT_ATTEMPTS, Error, Failure, Phase, Progress, Synchronisation, connection::check_url, mode::Mode,
-    peer::Session, reporter::REPORT_INTERVAL, state::State,
+    CONNECT_ATTEMPTS, Error, Failure, Phase, Progress, Synchronisation, catch_up::RelayAccess,
+    connection::check_url, mode::Mode, peer::Session, reporter::REPORT_INTERVAL, state::State,
 };
 
-/// The time without progress after which a single run ends, and reports what is left.
+/// The time without progress after which a one-shot sync ends, and reports what is left.
 const STALL_TIMEOUT: Duration = Duration::from_mins(5);
 /// The pauses before a new connection.
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_mins(1));
@@ -131,14 +131,14 @@ impl State {
         self.outbox.lose_connection();
     }
 
-    /// Restarts the time after which a single run gives up.
+    /// Restarts the time after which a one-shot sync gives up.
     pub(crate) fn made_progress(&mut self) {
         self.timing.progress_at = Instant::now();
     }
 }
 
 impl Synchronisation<'_> {
-    /// Takes steps until a single run has none left, or the store fails.
+    /// Takes steps until a one-shot sync has none left, or the store fails.
     ///
     /// The future is boxed, so that it is compiled in this crate, and not in each caller's.
     pub(crate) fn take_steps(&mut self) -> BoxFuture<'_, Result<(), Error>> {
@@ -154,7 +154,7 @@ impl Synchronisation<'_> {
             if self.state.is_catching_up && self.state.catch_up.is_done() {
                 self.store_arrived().await?;
                 match &mut self.mode {
-                    Mode::SingleRun => {}
+                    Mode::OneShot => {}
                     Mode::Mirror(mirror) => mirror.end_catch_up(&mut self.state, self.options.clock.now()),
                     // An app may exit as soon as it is up to date.
                     Mode::Client(_) => self.save_sync_position().await?,
@@ -187,8 +187,8 @@ impl Synchronisation<'_> {
             }
 
             let done = match due {
-                Some(step) => Box::pin(self.take(step)).await,
-                // A single run gives up if no step becomes due within `STALL_TIMEOUT` of its last progress.
+                Some(step) => Box::pin(self.take_step(step)).await,
+                // A one-shot sync gives up if no step becomes due within `STALL_TIMEOUT` of its last progress.
                 None if !self.mode.is_continuous()
                     && next.is_none_or(|(_, at)| at > self.state.timing.progress_at + STALL_TIMEOUT) =>
                 {
@@ -207,7 +207,7 @@ impl Synchronisation<'_> {
                     self.idle(until.into_iter().flatten().min().unwrap_or(now)).await
                 }
             };
-            self.handle(done).await?;
+            self.handle_failure(done).await?;
 
             // A step may finish without ever waiting, and the loop would then starve other tasks.
             tokio::task::coop::consume_budget().await;
@@ -220,7 +220,7 @@ impl Synchronisation<'_> {
         // setting from before the app's call is then known when `queue_awaited` decides whether to send it.
         let awaited = match &self.mode {
             Mode::Client(client) => Some(client.awaited_deliveries()),
-            Mode::SingleRun | Mode::Mirror(_) => None,
+            Mode::OneShot | Mode::Mirror(_) => None,
         };
 
         self.take_live_events().await?;
@@ -228,7 +228,7 @@ impl Synchronisation<'_> {
             let applied = client
                 .follow_settings(&*self.store, &mut self.state, &self.options.clock)
                 .await;
-            self.handle(applied).await?;
+            self.handle_failure(applied).await?;
         }
         self.follow_store().await?;
 
@@ -240,7 +240,7 @@ impl Synchronisation<'_> {
         Ok(())
     }
 
-    async fn take(&mut self, step: Step) -> Result<(), Failure> {
+    async fn take_step(&mut self, step: Step) -> Result<(), Failure> {
         if !matches!(step, Step::Subscribe) {
             self.state.timing.has_sent_last = matches!(step, Step::Send);
         }
@@ -290,7 +290,7 @@ impl Synchronisation<'_> {
 
     /// Deals with the failure of a step, so that it can be repeated. A challenge is answered, and a lost connection
     /// is replaced. Only a final failure ends the loop.
-    async fn handle(&mut self, mut done: Result<(), Failure>) -> Result<(), Error> {
+    async fn handle_failure(&mut self, mut done: Result<(), Failure>) -> Result<(), Error> {
         if matches!(done, Err(Failure::Challenged)) {
             done = self.authenticate().await.map(drop);
             self.state.timing.authenticates_first |= matches!(done, Err(Failure::Lost(_)));
@@ -314,7 +314,7 @@ impl Synchronisation<'_> {
         Ok(has_authenticated)
     }
 
-    /// Makes one attempt to connect. After a failure, a mirror always retries. A single run fails at once if it has
+    /// Makes one attempt to connect. After a failure, a mirror always retries. A one-shot sync fails at once if it has
     /// never been connected, and otherwise after `CONNECT_ATTEMPTS` attempts.
     async fn connect(&mut self) -> Result<(), Failure> {
         // An invalid URL stops a mirror's attempts.
@@ -367,7 +367,7 @@ impl Synchronisation<'_> {
     pub(crate) fn lose_connection(&mut self, reason: String) -> Result<(), Error> {
         let timing = &mut self.state.timing;
         let was_stable = timing.connected_at.elapsed() > STABLE_AFTER;
-        // A mirror's pass always makes progress, so progress resets the back-off only in a single run.
+        // A mirror's pass always makes progress, so progress resets the back-off only in a one-shot sync.
         let has_progressed = !self.mode.is_continuous() && timing.progress_at >= timing.connected_at;
         if self.state.peer.session.is_some() && (was_stable || has_progressed) {
             timing.reconnect.reset();
@@ -411,7 +411,7 @@ impl Synchronisation<'_> {
 
         let status = &mut self.state.status;
         status.doubts = possible_gaps;
-        status.is_shut_out = matches!(self.state.catch_up.served_any, Err(Some(_)));
+        status.is_shut_out = matches!(self.state.catch_up.access, RelayAccess::Refused(_));
         status.waiting = (self.state.outbox.len() + self.state.catch_up.pending_uploads()) as u64;
         if status.waiting == 0 {
             status.waiting_reason = None;

@@ -42,8 +42,7 @@ const MAX_LOST_CONNECTIONS: u32 = 2;
 pub(crate) struct Subscription {
     /// Those of `parts` that are yet to be subscribed to. The last one is next.
     unopened: Vec<SubscriptionPart>,
-    /// The earliest time for the next attempt to subscribe.
-    from: Instant,
+    next_attempt: Instant,
     /// The time at which all parts were open again after the last gap.
     opened: Instant,
     /// The growing pause between attempts.
@@ -53,7 +52,7 @@ pub(crate) struct Subscription {
     /// All parts, open or not. A part that was split is replaced by its pieces.
     parts: Vec<SubscriptionPart>,
     /// True if the relay allows only one `REQ` at a time. The mirror then leaves that `REQ` to the catch-up, and polls.
-    yields: bool,
+    yields_to_catch_up: bool,
     /// The text of the relay's last refusal, until all parts are open again.
     pub(crate) refusal: Option<String>,
     /// The wanted filter whose subscription the relay has refused last.
@@ -92,11 +91,11 @@ impl Subscription {
         let parts: Vec<_> = filters.into_iter().map(SubscriptionPart::whole).collect();
         Self {
             unopened: parts.clone(),
-            from: Instant::now(),
+            next_attempt: Instant::now(),
             opened: Instant::now(),
             retry: RETRY,
             losses: 0,
-            yields: false,
+            yields_to_catch_up: false,
             parts,
             refusal: None,
             refused: None,
@@ -149,17 +148,17 @@ impl Subscription {
         // Only asking for less can end a refusal. After any other change, the back-off continues.
         if is_refused_gone || self.parts.len() < parts_before {
             self.refusal = None;
-            self.yields = false;
+            self.yields_to_catch_up = false;
             self.retry.reset();
-            self.from = Instant::now();
+            self.next_attempt = Instant::now();
         }
     }
 
     /// Returns the time of the next attempt to subscribe. Returns `None` if all parts are open, or if the relay allows
     /// only one `REQ` and the catch-up still needs it.
     pub(crate) fn due(&self, has_caught_up: bool) -> Option<Instant> {
-        let yields = self.yields && self.refusal.is_some() && !has_caught_up;
-        (!self.is_open() && !yields).then_some(self.from)
+        let yields_to_catch_up = self.yields_to_catch_up && self.refusal.is_some() && !has_caught_up;
+        (!self.is_open() && !yields_to_catch_up).then_some(self.next_attempt)
     }
 
     /// If all parts are open, forgets the failures on the way there and returns `true`.
@@ -196,7 +195,7 @@ impl Subscription {
     /// Delays the next attempt by the back-off, or by the wait that the relay asks for if that is longer.
     fn back_off(&mut self, refusal: &RelayRefusal) {
         self.rest();
-        self.from = Instant::now() + self.retry.pause().max(refusal.wait.unwrap_or_default());
+        self.next_attempt = Instant::now() + self.retry.pause().max(refusal.wait.unwrap_or_default());
     }
 }
 
@@ -239,7 +238,7 @@ impl State {
     /// Switches to polling, because the relay allows no request beside the subscription.
     pub(crate) fn yield_subscription(&mut self, refusal: &RelayRefusal) {
         if self.peer.subscriptions() > 0 {
-            self.subscription.yields = true;
+            self.subscription.yields_to_catch_up = true;
             self.lose_subscription(refusal);
         }
     }
@@ -255,8 +254,8 @@ impl Synchronisation<'_> {
         let filter = &part.filter;
 
         // The catch-up needs the relay's only subscription, so the mirror polls.
-        if self.state.subscription.yields {
-            self.state.subscription.from = Instant::now() + self.state.subscription.retry.pause();
+        if self.state.subscription.yields_to_catch_up {
+            self.state.subscription.next_attempt = Instant::now() + self.state.subscription.retry.pause();
             self.mode.plan_missed_events(&mut self.state, &self.options);
             return Ok(());
         }
@@ -383,15 +382,14 @@ impl Synchronisation<'_> {
             match Event::parse(json) {
                 Ok(event) if self.wants(&event) => self.receive(event).await?,
                 Ok(_) => {}
-                Err(_) => self.state.peer.broken += 1,
+                Err(_) => self.state.peer.broken_events += 1,
             }
         }
         if !arrived.is_empty() {
             self.begin_storing().await?;
         }
 
-        // `broken` counts the `EVENT` messages without a usable event.
-        let broken = std::mem::take(&mut self.state.peer.broken);
+        let broken = std::mem::take(&mut self.state.peer.broken_events);
         self.state.status.figures.received += broken;
         self.state.status.figures.invalid += broken;
 
@@ -403,15 +401,13 @@ impl Synchronisation<'_> {
 
     /// Returns `true` if a live event is not too old, and matches one of the mirror's filters or its filter for
     /// deletion requests.
-    ///
-    /// `horizon` returns the oldest `created_at` that is transferred. `None` compares below every time, and so excludes
-    /// nothing.
     fn wants(&self, event: &Event) -> bool {
         let deletions = match &self.mode {
             Mode::Client(client) => client.deletion_filter.as_slice(),
             Mode::Mirror(mirror) => &mirror.withdrawals,
-            Mode::SingleRun => &[],
+            Mode::OneShot => &[],
         };
+        // A horizon of `None` compares below every time, and so excludes nothing.
         (self.options.horizon)() <= Some(event.created_at())
             && self
                 .state
@@ -438,11 +434,11 @@ mod tests {
             let mut subscription = Subscription::new(vec![kinds(&[1]), kinds(&[0])]);
             subscription.refused = Some(Arc::new(kinds(&[0])));
             subscription.refusal = Some("blocked: no".into());
-            subscription.yields = true;
+            subscription.yields_to_catch_up = true;
 
             subscription.change(wanted.clone());
             assert_eq!(subscription.refusal.is_none(), is_ended, "{wanted:?}");
-            assert_eq!(subscription.yields, !is_ended, "{wanted:?}");
+            assert_eq!(subscription.yields_to_catch_up, !is_ended, "{wanted:?}");
         }
     }
 }

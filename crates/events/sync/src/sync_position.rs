@@ -88,7 +88,7 @@ impl Synchronisation<'_> {
             self.options.direction.uploads(),
         ];
         let (prefix, selection) = match &self.mode {
-            Mode::SingleRun => ("sync", filters),
+            Mode::OneShot => ("sync", filters),
             Mode::Mirror(_) => ("mirror", filters),
             Mode::Client(client) => ("client", vec![client.name.clone()]),
         };
@@ -145,7 +145,6 @@ impl Synchronisation<'_> {
         if let Mode::Client(client) = &mut self.mode {
             client.checkpoint = checkpoint.unwrap_or_default();
             client.saved_position.clone_from(&sync_position.position);
-            // `normalise` sorts the tag conditions, so that equivalent filters compare equal.
             for task in &mut tasks {
                 task.filter = sets::normalise(task.filter.clone());
             }
@@ -166,7 +165,6 @@ impl Synchronisation<'_> {
             mirror.next_pass = sync_position.next_pass;
         }
 
-        // A single run saves its tasks only if `has_paged` is set, so set it for resumed tasks.
         self.state.catch_up.has_paged = !self.state.catch_up.is_done();
         Ok(sync_position.position.and_then(|position| position.parse().ok()))
     }
@@ -174,7 +172,7 @@ impl Synchronisation<'_> {
     /// Saves the work that is left, once all events that have arrived are stored.
     pub(crate) async fn save_sync_position(&mut self) -> Result<(), Error> {
         let is_continuous = self.mode.is_continuous();
-        // A mirror always needs a position. A single run needs one only while it has tasks left and has read the relay
+        // A mirror always needs a position. A one-shot sync needs one only while it has tasks left and has read the relay
         // page by page (`has_paged`), because a new reconciliation skips the finished work anyway.
         let is_needed = is_continuous || self.state.catch_up.has_paged && !self.state.catch_up.is_done();
         // If no position is needed but the store has an earlier one, go on to replace or delete it.
@@ -187,9 +185,8 @@ impl Synchronisation<'_> {
 
         self.store_arrived().await?;
 
-        // An event is *left out* if the relay has refused it, if the relay has named it but not sent it, or if it is
-        // invalid. Those counts are not saved, so a possible gap stands in for them after a restart. The refused events
-        // in `retried` do not count, because a client saves their ids and sends them again.
+        // The counts of refused, unavailable and invalid events are not saved, so a possible gap stands in for them after a
+        // restart. The refused events in `retried` do not count, because a client saves their ids and sends them again.
         let mut possible_gaps = self.state.catch_up.possible_gaps.clone();
         let retried = if self.mode.is_client() {
             self.state.uploads_to_retry()
@@ -202,8 +199,7 @@ impl Synchronisation<'_> {
             .refused_events()
             .saturating_sub(retried.len() as u64);
         let left_out = refused + self.state.status.figures.unavailable + self.state.status.figures.invalid;
-        // A download is *declined* if local rules keep it from being stored, here because it may belong to a private
-        // room. A mirror finds such events again in its next pass, but a single run has only one pass.
+        // A mirror finds the downloads that were declined as private again in its next pass, but a one-shot sync has only one.
         let has_declined = !is_continuous && self.state.status.declined.contains_key(DECLINED_AS_PRIVATE);
         // Without tasks, a restart begins with a new pass, which finds all these events again, so there is no gap. A
         // client does not begin with such a pass.
@@ -245,7 +241,7 @@ impl Synchronisation<'_> {
         let tasks = self.state.catch_up.tasks.iter();
         sync_position.details.purposes = tasks.map(|task| task.purpose).collect();
         match &self.mode {
-            Mode::SingleRun => {}
+            Mode::OneShot => {}
             Mode::Mirror(mirror) => sync_position.next_pass = mirror.next_pass,
             Mode::Client(client) => sync_position.details.checkpoint = Some(client.checkpoint.clone()),
         }
@@ -265,7 +261,7 @@ impl Synchronisation<'_> {
             sync_position.position = position;
         }
 
-        // A single run that has finished deletes its position.
+        // A one-shot sync that has finished deletes its position.
         let sync_position = serde_json::to_vec(&sync_position)
             .ok()
             .filter(|_| is_continuous || !self.state.catch_up.is_done());

@@ -13,6 +13,7 @@ use tracing::Instrument as _;
 
 use crate::{
     Connection, Direction, Error, Figures, Gate, Progress, Screen, Seen, Status,
+    catch_up::RelayAccess,
     following::Following,
     holding::HoldRule,
     mirror::Mirror,
@@ -65,7 +66,7 @@ impl<'a> Synchronisation<'a> {
         Self {
             store,
             options: Options::new(direction),
-            mode: Mode::SingleRun,
+            mode: Mode::OneShot,
             state: State::new(Peer::new(url)),
             reporter: Reporter::default(),
         }
@@ -80,7 +81,7 @@ impl<'a> Synchronisation<'a> {
     }
 
     /// Leaves out events of these kinds, unless a filter names kinds. Most relays do not list encrypted
-    /// messages, so every run would upload them again.
+    /// messages, so every pass would upload them again.
     #[must_use]
     pub fn without(mut self, kinds: SortedList<u16>) -> Self {
         self.options.without = kinds;
@@ -117,7 +118,7 @@ impl<'a> Synchronisation<'a> {
         self.fetching_withdrawals()
     }
 
-    /// Saves the progress through a relay without NIP-77 in the store, so that the next run continues there.
+    /// Saves the progress through a relay without NIP-77 in the store, so that the next sync continues there.
     /// A mirror always saves its progress.
     #[must_use]
     pub fn resumable(mut self) -> Self {
@@ -217,11 +218,11 @@ impl<'a> Synchronisation<'a> {
     /// Transfers the events of each filter that only one side has. Call [`finish`](Self::finish) afterwards,
     /// and then check the [`status`](Self::status): a relay may have refused some events, or may hide some.
     pub async fn run(&mut self, filters: Vec<Filter>) -> Result<(), Error> {
-        self.mode = Mode::SingleRun;
+        self.mode = Mode::OneShot;
         self.state.filters = filters;
         self.load_sync_position().await?;
         self.state.status.has_resumed = !self.state.catch_up.is_done();
-        // Without saved tasks, a new pass covers everything. A resumed run keeps its tasks, and `plan_missed_events`
+        // Without saved tasks, a new pass covers everything. A resumed sync keeps its tasks, and `plan_missed_events`
         // adds the events since the last contact.
         if self.state.catch_up.is_done() {
             self.state.contact = None;
@@ -235,7 +236,7 @@ impl<'a> Synchronisation<'a> {
             session.close().await;
         }
 
-        // Tasks are left only if the loop gave up. `doubts` lists the reasons why events may be missing.
+        // Tasks are left only if the loop gave up.
         if !self.state.catch_up.is_done() {
             let reason = self
                 .state
@@ -248,11 +249,9 @@ impl<'a> Synchronisation<'a> {
             ));
         }
 
-        // The run fails if the relay has refused a request and served none. `served_any` is `Ok` once a request was
-        // served, and until then has the last refusal, if any.
-        match self.state.catch_up.served_any.clone() {
-            Err(Some(reason)) => Err(Error::Refused(reason)),
-            _ => Ok(()),
+        match &self.state.catch_up.access {
+            RelayAccess::Refused(reason) => Err(Error::Refused(reason.clone())),
+            RelayAccess::Unknown | RelayAccess::Served => Ok(()),
         }
     }
 
@@ -277,14 +276,14 @@ impl<'a> Synchronisation<'a> {
         });
         self.state.filters = filters;
         let mirror = Mirror::new(self.observe_store(), withdrawals);
-        self.run_forever(Mode::Mirror(Box::new(mirror))).await
+        self.follow_forever(Mode::Mirror(Box::new(mirror))).await
     }
 
     pub(crate) fn observe_store(&self) -> Following {
         Following::new(&self.store, Arc::clone(&self.options.ephemeral))
     }
 
-    pub(crate) async fn run_forever(&mut self, mode: Mode) -> Infallible {
+    pub(crate) async fn follow_forever(&mut self, mode: Mode) -> Infallible {
         self.mode = mode;
         self.reporter.watchers.get_or_insert_default();
 
@@ -327,7 +326,7 @@ impl<'a> Synchronisation<'a> {
                     .following
                     .follow_log(log_position.unwrap_or(end), &self.state.filters);
             }
-            Mode::Mirror(_) | Mode::SingleRun => {}
+            Mode::Mirror(_) | Mode::OneShot => {}
         }
 
         self.state.saved.is_loaded = true;

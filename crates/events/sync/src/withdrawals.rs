@@ -5,7 +5,7 @@
 //!
 //! Asking must not reveal private events to the relay. The store does not know where an event came from, so a lookup
 //! names an event only if this relay has recently sent it (`is_from_relay`). For any other event, it asks for all
-//! requests of the event's *owner*: the author, or the recipient of a gift wrap.
+//! requests of the event's owner.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Fetches the existing events for an *addition*: a filter that a client adds while its catch-up is busy (SYNC-12).
+//! Fetches the existing events for an addition: a filter that a client adds while its catch-up is busy (SYNC-12).
 //!
 //! An addition waits behind the other tasks, so that it interrupts none. Only its first page goes ahead,
 //! in turns with the current task, because the user is probably looking at it.
@@ -28,8 +28,8 @@ impl CatchUp {
         let (current, waiting) = self.tasks.split_last_mut()?;
         current.is_new_addition = false;
 
-        // `attempts` counts the failures since the last progress. No addition goes ahead while the current task is
-        // failing, because its page would count as progress and reset the back-off.
+        // No addition goes ahead while the current task is failing, because its page would count as progress and reset the
+        // back-off.
         let may_go_ahead = !self.has_served_addition && self.attempts.taken() == 0;
         let index = waiting
             .iter()
@@ -46,7 +46,7 @@ impl Synchronisation<'_> {
         let catch_up = &mut self.state.catch_up;
         catch_up.tasks[index].is_new_addition = false;
         let task = Task {
-            page: Some(FIRST_PAGE.min(catch_up.limits.page)),
+            page_size: Some(FIRST_PAGE.min(catch_up.limits.page_size)),
             ..catch_up.tasks[index].clone()
         };
 
@@ -67,7 +67,6 @@ impl Synchronisation<'_> {
         if let Some(rest) = mem::replace(&mut catch_up.work, work).next {
             let finished = catch_up.tasks.remove(index);
             catch_up.tasks.splice(index..index, rest);
-            // `probe` is the state of the test whether the relay supports reconciliation.
             catch_up.probe.note_finished(finished);
         }
 

@@ -39,7 +39,7 @@ impl Synchronisation<'_> {
     /// catch-up's back-offs (`catch_up_made_progress`).
     pub(super) async fn fetch_needed(&mut self, task: &Task) -> Result<(), Failure> {
         let work = &mut self.state.catch_up.work;
-        let most = self.state.catch_up.limits.ids;
+        let most = self.state.catch_up.limits.ids_per_request;
         // Ids that are left from a partial answer go first.
         if work.asked.is_empty() {
             work.asked
@@ -90,7 +90,7 @@ impl Synchronisation<'_> {
         ids: &[EventId],
     ) -> Result<HashMap<EventId, i64>, Failure> {
         let mut times = HashMap::new();
-        for ids in ids.chunks(self.state.catch_up.limits.ids) {
+        for ids in ids.chunks(self.state.catch_up.limits.ids_per_request) {
             let mut missing = ids.to_vec();
             while !missing.is_empty() {
                 let before = missing.len();

@@ -1,7 +1,6 @@
 //! Finds the differences between the local store and a remote relay by reading the relay's events page by page.
 //!
-//! The catch-up uses pages where reconciliation (NIP-77) is not possible. A *page* is the answer to one `REQ` with a
-//! limit.
+//! The catch-up uses pages where reconciliation is not possible.
 //!
 //! Any relay may cap its answer, so a page *settles* only the time after its oldest second: in that range, all the
 //! relay's events are known. For example, a page with events from the seconds 90 to 100 settles the time from 91 on.
@@ -12,8 +11,10 @@ use std::{collections::HashMap, time::Duration};
 use esker_nostr::{Event, EventFields as _, EventId, Filter};
 use tokio::time::Instant;
 
-use super::{Task, result_caps::ListingMethod};
-use crate::{Direction, Failure, Synchronisation, answer::Hints, narrowing::by_list, peer::ResponsePart};
+use super::{RelayAccess, Task, result_caps::ListingMethod};
+use crate::{
+    Direction, Failure, Synchronisation, narrowing::by_list, peer::ResponsePart, relay_message::Hints,
+};
 
 /// The most events of one answer, and so of one second.
 pub(super) const PAGE_MAX: u64 = 200_000;
@@ -45,16 +46,14 @@ impl Synchronisation<'_> {
     pub(super) async fn read_page(&mut self, task: &Task) -> Result<(), Failure> {
         let began = Instant::now();
         let filter = &task.filter;
-        // `task.page` is set if this task needs a larger page than usual.
-        let size = task.page.unwrap_or(self.state.catch_up.limits.page);
+        let size = task.page_size.unwrap_or(self.state.catch_up.limits.page_size);
         let limit = filter.limit.map_or(size, |limit| limit.min(size));
         let page = self.page(filter, limit, task.direction.downloads()).await?;
 
         self.state.catch_up.paging_time += began.elapsed().max(PAGE_TIME);
         self.state.catch_up.has_paged = true;
-        // A success lets the usual page size recover, if it was reduced.
-        self.state.catch_up.limits.page_arrived();
-        if self.learn_edges(task, &page) {
+        self.state.catch_up.limits.recover_page_size();
+        if self.learn_bounds(task, &page) {
             return Ok(());
         }
 
@@ -78,7 +77,6 @@ impl Synchronisation<'_> {
             .min()
             .filter(|_| !page.hints.is_finished && !has_enough);
 
-        // `settled` is the filter for the range that this page settles, and `next` has the tasks for the rest.
         let (settled, next) = match oldest {
             None => (filter.clone(), Vec::new()),
             Some(_) if filter.search.is_some() => {
@@ -91,7 +89,7 @@ impl Synchronisation<'_> {
                 let larger = size.saturating_mul(4).min(self.state.catch_up.limits.page_max);
                 if page.times.len() as u64 >= size && larger > size {
                     if let Some(current) = self.state.catch_up.tasks.last_mut() {
-                        current.page = Some(larger);
+                        current.page_size = Some(larger);
                     }
                     return Ok(());
                 }
@@ -121,7 +119,7 @@ impl Synchronisation<'_> {
             .map(|limit| limit - page.times.values().filter(|time| **time > oldest).count() as u64);
         let mut settled = task.filter.clone().since(oldest + 1);
         let mut next = vec![Task {
-            // The relay is known to have an event at the new `until`, which `learn_edges` relies on.
+            // The relay is known to have an event at the new `until`, which `learn_bounds` relies on.
             has_last_second: true,
             ..task.with(older)
         }];
@@ -187,8 +185,8 @@ impl Synchronisation<'_> {
 
     /// Learns whether the relay treats `since` and `until` as exclusive, as old relays do. Returns `true` if
     /// the page must be read again.
-    fn learn_edges(&mut self, task: &Task, page: &Page) -> bool {
-        let excludes = &mut self.state.catch_up.limits.excludes_edges;
+    fn learn_bounds(&mut self, task: &Task, page: &Page) -> bool {
+        let excludes = &mut self.state.catch_up.limits.has_exclusive_bounds;
         let before = excludes.unwrap_or(false);
         // `excludes` is `None` until it is known. While it is true, `page` widens each range by a second, and an event
         // after `until` then shows that the bounds are inclusive after all. While it is unknown, a task with a known
@@ -209,7 +207,7 @@ impl Synchronisation<'_> {
     /// Requests one page. With `takes_events`, its new events are stored, or reported in a dry run.
     async fn page(&mut self, filter: &Filter, limit: u64, takes_events: bool) -> Result<Page, Failure> {
         // For a relay with exclusive bounds, the range is widened by a second at each end.
-        let slack = i64::from(self.state.catch_up.limits.excludes_edges == Some(true));
+        let slack = i64::from(self.state.catch_up.limits.has_exclusive_bounds == Some(true));
         let asked = Filter {
             since: filter
                 .since
@@ -233,7 +231,9 @@ impl Synchronisation<'_> {
             };
             let Ok(event) = Event::parse(&json) else {
                 page.unexpected += 1;
-                self.count_invalid(&json, takes_events);
+                if takes_events {
+                    self.count_invalid(&json);
+                }
                 continue;
             };
 
@@ -248,7 +248,6 @@ impl Synchronisation<'_> {
             page.is_unordered |= time > last;
             last = time;
             page.times.insert(id, time);
-            // `handled.add` is true only for an id that is not there yet.
             if takes_events
                 && !self.options.is_dry_run
                 && filter.matches(&event)
@@ -264,9 +263,8 @@ impl Synchronisation<'_> {
             self.queue_downloads(page.times.keys().copied().collect()).await?;
         }
 
-        // Remember that the relay has served a request, and the size of its largest page, which hints at its cap.
         if !self.is_fetching_extra() {
-            self.state.catch_up.served_any = Ok(());
+            self.state.catch_up.access = RelayAccess::Served;
         }
         self.state
             .catch_up
@@ -276,10 +274,9 @@ impl Synchronisation<'_> {
     }
 
     /// Counts a malformed event once, however many pages have it. Its hash stands in for its id.
-    /// It does nothing unless `counts` is set.
-    fn count_invalid(&mut self, json: &[u8], counts: bool) {
+    fn count_invalid(&mut self, json: &[u8]) {
         let digest = <sha2::Sha256 as sha2::Digest>::digest(json);
-        if counts && self.state.catch_up.handled.add(EventId(digest.into())) {
+        if self.state.catch_up.handled.add(EventId(digest.into())) {
             self.state.status.figures.received += 1;
             self.state.status.figures.invalid += 1;
         }

@@ -5,7 +5,7 @@
 //! which skips the stored events, and finds those that pages cannot reach. If no answer comes within
 //! `FIRST_ANSWER_TIMEOUT`, the probe *expires*, and the catch-up keeps to pages.
 //!
-//! The *verdict* is in `RelayLimits::reconciles`.
+//! The verdict is in `RelayLimits::reconciles`.
 
 use std::{mem, time::Duration};
 

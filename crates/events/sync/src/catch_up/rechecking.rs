@@ -1,13 +1,11 @@
 //! Distinguishes the events that a relay withholds from those that it removed after listing them (RELAY-47).
 //!
-//! An event is *unsent* if the relay listed it in a reconciliation, but did not send it on request. The status counts
-//! it as unavailable.
-//!
-//! This file reconciles the task a second time. If the relay no longer lists an unsent event, it has removed the event,
-//! and nothing is missing. The filter must be the same as before: the relay strfry, for example, lists private events
+//! If the relay listed an event in a reconciliation, but did not send it on request, the status counts it as unavailable.
+//! The task is then reconciled a second time. If the relay no longer lists the event, it has removed it, and nothing is
+//! missing. The filter must be the same as before: the relay strfry, for example, lists private events
 //! for a range of time, but not for their ids.
 //!
-//! A relay may *cap* its set, and keep only the newest events in it. An event that is absent from a capped set may
+//! A relay may cap its set, and keep only the newest events in it. An event that is absent from a capped set may
 //! still exist, so the check is then inconclusive.
 
 use std::{collections::HashSet, mem::take};
@@ -23,7 +21,7 @@ pub(super) const MAX_UNSENT: usize = 50_000;
 const MAX_MESSAGES: usize = 100;
 
 impl Synchronisation<'_> {
-    /// Stops counting the unsent events that were replaced or deleted, perhaps by this run's own uploads. If
+    /// Stops counting the unsent events that were replaced or deleted, perhaps by this sync's own uploads. If
     /// the check is inconclusive, all stay counted as unavailable.
     pub(super) async fn recheck_unsent(&mut self, task: &Task) -> Result<(), Failure> {
         let id = self.state.peer.new_id();
@@ -47,7 +45,6 @@ impl Synchronisation<'_> {
         task: &Task,
         mut unsent: HashSet<EventId>,
     ) -> Result<usize, Failure> {
-        // Open the reconciliation, and find the oldest event of the relay's set, and that event's `created_at`.
         let oldest = self.open_at_oldest(id, &task.filter).await?;
         let Some(&oldest_id) = oldest.ids().first() else {
             return Ok(0);

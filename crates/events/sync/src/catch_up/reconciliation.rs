@@ -9,24 +9,25 @@
 
 use std::{collections::HashSet, time::Duration};
 
-use esker_events_api::{Error as StoreError, EventStore, Pager, Query, Reconcile};
+use esker_events_api::Reconcile;
 use esker_nostr::{
-    Canonical, EventFields as _, EventId, Filter, SortedList, hex,
-    negentropy::{self, Item, NegentropyError, Oldest, Role, Set, Step},
+    Canonical, EventFields as _, EventId, Filter, hex,
+    negentropy::{self, Oldest, Role, Set, Step},
 };
 use tokio::time::timeout;
 
-use super::{CatchUp, Purpose, Task, result_caps::ListingMethod};
+use super::{
+    CatchUp, Purpose, RelayAccess, Task,
+    local_set::{LocalSet, protocol_failure},
+    result_caps::ListingMethod,
+};
 use crate::{
     Direction, Failure, Synchronisation,
-    answer::{RelayMessage, StatedReason},
     refusal::{RefusalCause, RelayRefusal},
+    relay_message::RelayMessage,
     state::State,
 };
 
-/// The most stored events that are compared at once, 40 bytes each. Only filters with other conditions than
-/// `since` and `until` need them in memory.
-const MAX_LOCAL_EVENTS: usize = 1_000_000;
 /// The most consecutive answers that may reveal no difference. The first few only locate the differences.
 const MAX_FRUITLESS_ROUNDS: u32 = 100;
 /// The time that a relay has for its first answer. Some ignore messages that they do not know.
@@ -42,76 +43,9 @@ pub(super) struct Comparison {
     /// The next message for the relay.
     message: Vec<u8>,
     /// The consecutive answers that have revealed no new difference.
-    fruitless: u32,
+    fruitless_rounds: u32,
     /// The tasks for the rest of the task's range, which become `work.next` when the comparison ends.
     next: Vec<Task>,
-}
-
-/// The events of this store that a filter matches.
-pub(super) enum LocalSet {
-    /// All events from `since` to `until`. The store computes their fingerprints without loading them.
-    Time(Option<i64>, Option<i64>),
-    /// The matches of any other filter, loaded into memory.
-    Set(Set),
-}
-
-impl LocalSet {
-    /// Prepares the set of a filter, leaving out the kinds in `without` if it is loaded into memory.
-    async fn read(
-        store: &dyn EventStore,
-        filter: &Filter,
-        without: &SortedList<u16>,
-    ) -> Result<Self, Failure> {
-        if let Some((since, until)) = Reconcile::time_range(filter) {
-            return Ok(Self::Time(since, until));
-        }
-
-        let mut items = Vec::new();
-        let mut pager = Pager::unbudgeted(Query::new([filter.clone()]));
-        while let Some(page) = pager.page(store).await? {
-            let events = page.events.iter().map(|json| Canonical::new(json));
-            items.extend(
-                events
-                    .filter(|event| !without.contains(&event.kind()))
-                    .map(|event| Item::of(&event)),
-            );
-            if items.len() > MAX_LOCAL_EVENTS {
-                return Err(Failure::Refused(RelayRefusal::of(StatedReason {
-                    text: format!("this store has too many such events: more than {MAX_LOCAL_EVENTS}"),
-                    ..StatedReason::default()
-                })));
-            }
-        }
-        Ok(Self::Set(Set::of_items(items)))
-    }
-
-    /// Processes the relay's message in `step`, or begins if there is none. The result has the next message to send, if
-    /// any, and the ids that were found only in the store (`have`) or only at the relay (`need`).
-    pub(super) async fn answer(
-        &self,
-        store: &dyn EventStore,
-        mut step: Reconcile,
-    ) -> Result<negentropy::Answer, Failure> {
-        match self {
-            Self::Time(since, until) => {
-                step.since = *since;
-                step.until = *until;
-                store.reconcile(step).await.map_err(|error| match error {
-                    StoreError::Negentropy(error) => protocol_failure(&error),
-                    error => error.into(),
-                })
-            }
-            Self::Set(set) => match step.step(set).map_err(|error| protocol_failure(&error))? {
-                Step::Done(answer) => Ok(answer),
-                Step::Load(_) => unreachable!("every item of the set is loaded"),
-            },
-        }
-    }
-}
-
-/// Treats an invalid message of the relay as a permanent refusal.
-fn protocol_failure(error: &NegentropyError) -> Failure {
-    Failure::Refused(RelayRefusal::own(RefusalCause::Permanent, error.to_string()))
 }
 
 impl CatchUp {
@@ -214,7 +148,7 @@ impl Synchronisation<'_> {
                     id: id.to_owned(),
                     local,
                     message,
-                    fruitless: 0,
+                    fruitless_rounds: 0,
                     next,
                 });
             }
@@ -273,7 +207,7 @@ impl Synchronisation<'_> {
             role: Role::Initiator,
             message,
             without: self.options.excluded_kinds(&task.filter),
-            max: self.state.catch_up.limits.message,
+            max: self.state.catch_up.limits.message_bytes,
         }
     }
 
@@ -295,8 +229,12 @@ impl Synchronisation<'_> {
         // A faulty relay could otherwise keep the reconciliation going forever.
         let is_news = |id| !self.state.catch_up.handled.has(id);
         let is_fruitful = answer.need.iter().chain(&answer.have).copied().any(is_news);
-        comparison.fruitless = if is_fruitful { 0 } else { comparison.fruitless + 1 };
-        if comparison.fruitless > MAX_FRUITLESS_ROUNDS {
+        comparison.fruitless_rounds = if is_fruitful {
+            0
+        } else {
+            comparison.fruitless_rounds + 1
+        };
+        if comparison.fruitless_rounds > MAX_FRUITLESS_ROUNDS {
             return Err(Failure::Refused(RelayRefusal::own(
                 RefusalCause::Permanent,
                 format!("its last {MAX_FRUITLESS_ROUNDS} answers yielded no events"),
@@ -388,7 +326,7 @@ impl Synchronisation<'_> {
         };
         // The answer proves that the relay reconciles, and that it has served at least one request.
         self.state.catch_up.limits.reconciles = Some(true);
-        self.state.catch_up.served_any = Ok(());
+        self.state.catch_up.access = RelayAccess::Served;
 
         let message = hex::decode_all(&message.to_ascii_lowercase());
         message.ok_or_else(|| {

@@ -6,14 +6,14 @@
 
 use std::collections::HashSet;
 
-use esker_nostr::{Filter, negentropy::MESSAGE_MIN};
+use esker_nostr::negentropy::MESSAGE_MIN;
 use tokio::time::Instant;
 
-use super::{CatchUp, Task, TaskProgress, paging::PAGE_MAX, result_caps::ListingMethod};
+use super::{CatchUp, RelayAccess, Task, TaskProgress, paging::PAGE_MAX, relay_limits::DEFAULT_PAGE_SIZE};
 use crate::{
     Failure, Seen, Synchronisation,
     mode::Mode,
-    narrowing::{by_list, narrow},
+    narrowing::narrow,
     refusal::{RefusalCause, RelayRefusal},
     state::State,
 };
@@ -25,103 +25,12 @@ pub(super) const RECONCILIATION_ATTEMPTS: u32 = 3;
 /// The number of consecutive refusals after which filters are no longer narrowed. This leaves room to spare, since
 /// about 40 bisections reduce any range of time to one second.
 const MAX_NARROWINGS: u32 = 80;
-/// The number of lost connections after which a mirror blames a long filter.
-const HANG_UPS: u32 = 3;
-/// The bytes from which a filter counts as long.
-const LONG_FILTER: usize = 512;
-
-/// The events that a page asks for. Most relays give fewer.
-const DEFAULT_PAGE_SIZE: u64 = 5_000;
-
-/// What the relay has shown of its abilities and limits.
-pub(super) struct RelayLimits {
-    /// Whether the relay supports reconciliation. `None` until one was tried.
-    pub(super) reconciles: Option<bool>,
-    /// False once a `COUNT` has failed (NIP-45).
-    pub(super) counts: bool,
-    /// The most ids in one `REQ`.
-    pub(super) ids: usize,
-    /// The current limit of a page.
-    pub(super) page: u64,
-    /// The upper bound of a page's limit.
-    pub(super) page_max: u64,
-    /// The size of a reconciliation's messages. In hexadecimal, they must fit into the 128 KiB that many
-    /// relays accept.
-    pub(super) message: usize,
-    /// Whether the relay treats `since` and `until` as exclusive, once that is known.
-    pub(super) excludes_edges: Option<bool>,
-    /// True once a page did not come newest first.
-    pub(super) is_unordered: bool,
-    /// The most events that the relay has listed in one answer, indexed by `ListingMethod`. An answer with fewer events
-    /// was not cut short by the relay's cap.
-    largest: [usize; 2],
-    /// The connections that were lost over long filters. Progress does not reset this count, because a
-    /// mirror begins each connection with new tasks for the recent events.
-    hang_ups: u32,
-    /// The length from which a filter makes the relay hang up.
-    fatal_length: Option<usize>,
-}
-
-impl Default for RelayLimits {
-    fn default() -> Self {
-        Self {
-            reconciles: None,
-            counts: true,
-            ids: 500,
-            page: DEFAULT_PAGE_SIZE,
-            page_max: PAGE_MAX,
-            message: 60_000,
-            excludes_edges: None,
-            is_unordered: false,
-            largest: [0; 2],
-            hang_ups: 0,
-            fatal_length: None,
-        }
-    }
-}
-
-impl RelayLimits {
-    /// Counts a lost connection against a long filter. After `HANG_UPS`, filters of that length are split before
-    /// they are sent.
-    fn note_hang_up(&mut self, filter: &Filter) {
-        let length = filter.to_string().len();
-        self.hang_ups += u32::from(length >= LONG_FILTER);
-        if self.hang_ups >= HANG_UPS {
-            self.hang_ups = 0;
-            self.fatal_length = Some(self.fatal_length.unwrap_or(length).min(length));
-        }
-    }
-
-    /// If the filter is so long that the relay would hang up, splits its longest list of values to make two filters.
-    pub(super) fn split_if_too_long(&self, filter: &Filter) -> Option<[Filter; 2]> {
-        if self.fatal_length? <= filter.to_string().len() {
-            by_list(filter)
-        } else {
-            None
-        }
-    }
-
-    pub(super) fn largest(&self, method: ListingMethod) -> usize {
-        self.largest[method as usize]
-    }
-
-    pub(super) fn note_size(&mut self, method: ListingMethod, events: usize) {
-        self.largest[method as usize] = self.largest(method).max(events);
-    }
-
-    /// Lets the page size recover by a quarter after a success.
-    pub(super) fn page_arrived(&mut self) {
-        self.page = (self.page + self.page.div_ceil(4))
-            .min(DEFAULT_PAGE_SIZE)
-            .min(self.page_max);
-    }
-}
-
 impl CatchUp {
     /// Forgets the limits and possible gaps of the last pass, because the relay may have changed. After an
     /// interrupted pass, a failed reconciliation is not retried, since it may have made the relay hang up.
     pub(crate) fn start_over(&mut self, was_interrupted: bool) {
-        let reconciles = self
+        let mut limits = self.limits.renewed();
+        limits.reconciles = self
             .limits
             .reconciles
             .filter(|reconciles| was_interrupted && !reconciles);
@@ -130,11 +39,7 @@ impl CatchUp {
             not_before: self.not_before,
             // The probe tests whether the relay reconciles. It starts again, and remembers only if the relay is slow.
             probe: self.probe.renewed(),
-            limits: RelayLimits {
-                reconciles,
-                fatal_length: self.limits.fatal_length,
-                ..RelayLimits::default()
-            },
+            limits,
             ..Self::new()
         };
     }
@@ -149,32 +54,31 @@ impl CatchUp {
         let limits = &mut self.limits;
 
         if is_fetching {
-            // Ask for half as many ids. `asked` has the ids that were requested and have not arrived.
-            let before = limits.ids.min(self.work.asked.len());
+            // Ask for half as many ids.
+            let before = limits.ids_per_request.min(self.work.asked.len());
             if before > 1 {
-                limits.ids = before / 2;
+                limits.ids_per_request = before / 2;
             }
             before > 1
         } else if is_comparing {
-            let before = limits.message;
-            limits.message = (before / 4).max(MESSAGE_MIN);
-            limits.message < before
+            let before = limits.message_bytes;
+            limits.message_bytes = (before / 4).max(MESSAGE_MIN);
+            limits.message_bytes < before
         } else if reconciles {
             // The opening message of a reconciliation has nothing to shrink.
             false
         } else {
-            // `task.page` is set if the task has raised its limit, to fit all events of one second into a page.
-            let before = task.page.unwrap_or(limits.page);
-            limits.page = limits.page.min(before / if is_limit { 2 } else { 4 }).max(1);
+            let before = task.page_size.unwrap_or(limits.page_size);
+            limits.page_size = limits.page_size.min(before / if is_limit { 2 } else { 4 }).max(1);
             if is_limit && before == 1 {
                 // The relay has refused even a limit of 1, so the limit was not the reason.
-                limits.page = DEFAULT_PAGE_SIZE;
+                limits.page_size = DEFAULT_PAGE_SIZE;
                 limits.page_max = PAGE_MAX;
-            } else if is_limit || task.page.is_some() {
+            } else if is_limit || task.page_size.is_some() {
                 // Lower the upper bound too, so that neither growth nor a raised limit repeats the failure.
                 limits.page_max = (before / 2).max(1);
                 if let Some(current) = self.tasks.last_mut() {
-                    current.page = None;
+                    current.page_size = None;
                 }
             }
             before > 1
@@ -246,19 +150,22 @@ impl Synchronisation<'_> {
         // persistent rate limit may not apply to pages. In both cases, paging is better than waiting.
         if is_reconciling
             && refusal.cause == RefusalCause::Rate
-            && (refusal.mentions(&["reconciliations"]) || self.state.catch_up.rate.taken() >= ATTEMPTS)
+            && (refusal.mentions(&["reconciliations"])
+                || self.state.catch_up.rate_backoff.taken() >= ATTEMPTS)
         {
             refusal.cause = RefusalCause::Permanent;
         }
 
-        // A rate limit uses no attempt either. It has a back-off of its own, `rate`, unless the relay names a wait.
+        // A rate limit uses no attempt either. It has a back-off of its own, unless the relay names a wait.
         if refusal.cause == RefusalCause::Rate {
             if refusal.is_about_subscriptions() {
                 // The relay allows no request beside a mirror's subscription, so the mirror closes that and polls.
                 self.state.yield_subscription(&refusal);
             }
-            self.state.catch_up.not_before =
-                Instant::now() + refusal.wait.unwrap_or_else(|| self.state.catch_up.rate.pause());
+            self.state.catch_up.not_before = Instant::now()
+                + refusal
+                    .wait
+                    .unwrap_or_else(|| self.state.catch_up.rate_backoff.pause());
             self.state.last_refusal = Some(refusal.text);
             return Ok(());
         }
@@ -344,8 +251,7 @@ impl Synchronisation<'_> {
         }
 
         let narrowed = narrow(&task.filter, refusal, Some(self.options.clock.now()));
-        // Consecutive narrowings are counted separately for pages (index 0) and for reconciliations (index 1).
-        let in_a_row = &mut self.state.catch_up.narrowed[usize::from(reconciles)];
+        let in_a_row = self.state.catch_up.narrowings.count_mut(reconciles);
         if let Some(narrowed) = narrowed.filter(|_| !is_fetching && *in_a_row < MAX_NARROWINGS) {
             *in_a_row += 1;
             let is_asked_for = task.direction.downloads() && !self.is_fetching_extra();
@@ -393,10 +299,10 @@ impl Synchronisation<'_> {
                     "the relay did not serve `{}`: {reason}",
                     excerpt(&task.filter.to_string())
                 ));
-                // `served_any` is `Err` until the relay serves a request. If it never does, the run fails.
-                if self.state.catch_up.served_any.is_err() {
-                    self.state.catch_up.served_any =
-                        Err(Some(format!("the relay refused to send events: {reason}")));
+                // If the relay never serves a request, the synchronisation fails.
+                if self.state.catch_up.access != RelayAccess::Served {
+                    self.state.catch_up.access =
+                        RelayAccess::Refused(format!("the relay refused to send events: {reason}"));
                 }
             }
 

@@ -9,7 +9,9 @@
 
 use esker_nostr::Filter;
 
-use crate::{Failure, Synchronisation, answer::RelayMessage, peer::SHORT_TIMEOUT, refusal::RefusalCause};
+use crate::{
+    Failure, Synchronisation, peer::SHORT_TIMEOUT, refusal::RefusalCause, relay_message::RelayMessage,
+};
 
 /// A way to learn a relay's events. Each may have its own cap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,8 +53,7 @@ impl Synchronisation<'_> {
             Some(size) => size,
             None => self.size(second, usize::MAX, method).await?,
         };
-        // The same filter over all time.
-        let always = Filter {
+        let all_time = Filter {
             since: None,
             until: None,
             limit: None,
@@ -61,7 +62,8 @@ impl Synchronisation<'_> {
 
         // 1. The answer was not capped if the relay has given a larger one, earlier or for the same filter over all
         //    time.
-        if size < self.state.catch_up.limits.largest(method) || self.size(&always, size, method).await? > size
+        if size < self.state.catch_up.limits.largest(method)
+            || self.size(&all_time, size, method).await? > size
         {
             return Ok(true);
         }
@@ -69,8 +71,9 @@ impl Synchronisation<'_> {
         // 2. The answer for all time was no larger than that for this second. So if the relay has even one match in a
         //    later or an earlier second, it has capped that answer.
         let time = second.until.unwrap_or_default();
-        let mut is_capped = self.size(&always.clone().since(time + 1), 0, method).await? > 0;
-        is_capped = is_capped || time > 0 && self.size(&always.clone().until(time - 1), 0, method).await? > 0;
+        let mut is_capped = self.size(&all_time.clone().since(time + 1), 0, method).await? > 0;
+        is_capped =
+            is_capped || time > 0 && self.size(&all_time.clone().until(time - 1), 0, method).await? > 0;
         // Without such a match, only the size can hint at a cap, because operators choose round numbers for one.
         let is_round = size.is_multiple_of(10) || size >= 16 && size.is_power_of_two();
         if !is_capped && !is_round {
@@ -79,7 +82,7 @@ impl Synchronisation<'_> {
 
         // 3. Ask the relay to count. A `COUNT` may have the same cap, so a relay that is known to cap must first count
         //    more than `size` events over all time. `None`, from a relay that cannot count, is less than any `Some`.
-        let counts_more = !is_capped || self.count(&always).await? > Some(size as u64);
+        let counts_more = !is_capped || self.count(&all_time).await? > Some(size as u64);
         if !counts_more {
             return Ok(false);
         }

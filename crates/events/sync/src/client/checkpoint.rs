@@ -1,11 +1,7 @@
 //! The checkpoint of a client's mirror: the filters whose events it has already transferred (SYNC-04, SYNC-05).
 //!
-//! A *client's mirror* keeps an app's store in sync with a relay. The app says with filters which events it *wants* to
-//! download and to upload. When those filters change, the checkpoint tells which parts are new, so that only those are
-//! transferred in full. A *full comparison* starts from an empty checkpoint, and so goes through all events again.
-//!
-//! A *task* is a filter whose events are yet to be transferred. Its *origin* is the app's filter that it serves. The
-//! *last contact* is the time up to which the mirror has heard of the relay's new events.
+//! When the app's filters change, the checkpoint tells which parts are new, so that only those are transferred in full.
+//! A full comparison starts from an empty checkpoint, and so goes through all events again.
 //!
 //! A filter enters the checkpoint together with the tasks that transfer it, and both are saved in one write. So every
 //! event of such a filter is either transferred or covered by a task. Code that cancels a task must take the task's
@@ -125,8 +121,8 @@ impl Checkpoint {
 /// Returns the parts of `filters` that still count as transferred, after a task with this `origin` was cancelled.
 ///
 /// The caller replaces the task by its parts within `wanted`, so the filters are narrowed to `wanted` too. That works
-/// only for a *plain* filter, one that can be intersected with others; a filter with a `limit`, for example, cannot.
-/// A filter that is not plain is therefore dropped, unless `origin` shows that the task served a different filter.
+/// only for a [plain](sets::is_plain) filter. Any other is dropped, unless `origin` shows that the task served a
+/// different filter.
 fn restrict_all(filters: &[Filter], wanted: &[Filter], origin: Option<&Filter>) -> Vec<Filter> {
     let is_unrelated = |filter| origin.is_some_and(|origin| sets::intersection(filter, origin).is_none());
     let kept = filters

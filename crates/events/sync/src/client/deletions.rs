@@ -19,12 +19,10 @@ impl Client {
         }
 
         let time = event.created_at();
-        // `listening_since` is the time from which the client has seen all deletion requests for its filters.
         let has_listened = self.listening_since.is_some_and(|since| since <= time);
         // The client may have missed the request if it was not listening yet when the event was created, or if it has
         // discarded a request of this owner. `discarded_authors` is a set of ids, so the public key is wrapped as one.
         if !has_listened || self.discarded_authors.has(EventId(event.owner().0)) {
-            // `unchecked` is the range of `created_at` that the next lookup covers.
             let (oldest, newest) = self.checkpoint.unchecked.unwrap_or((time, time));
             self.checkpoint.unchecked = Some((oldest.min(time), newest.max(time)));
         }

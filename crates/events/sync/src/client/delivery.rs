@@ -43,7 +43,7 @@ pub enum Delivery {
 pub(super) struct Deliveries {
     state: Mutex<WaitingCalls>,
     /// Signals a new call to the mirror.
-    pub(super) news: Notify,
+    pub(super) new_call: Notify,
 }
 
 #[derive(Default)]
@@ -100,7 +100,7 @@ impl Deliveries {
             }
             receivers.push(receiver);
         }
-        self.news.notify_one();
+        self.new_call.notify_one();
         receivers
     }
 

@@ -117,7 +117,7 @@ impl ClientMirrorBuilder {
             tokio::select! {
                 biased;
                 () = closed => {}
-                _ = Box::pin(synchronisation.run_forever(Mode::Client(Box::new(client)))) => {}
+                _ = Box::pin(synchronisation.follow_forever(Mode::Client(Box::new(client)))) => {}
             }
         });
         Ok(mirror)

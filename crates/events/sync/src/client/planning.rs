@@ -89,7 +89,7 @@ impl Client {
     }
 
     /// Once all tasks are done, adds lookups for the stored events that did not come from this relay, which may have
-    /// deletion requests for them. `unchecked` is the range of their `created_at`.
+    /// deletion requests for them.
     fn plan_lookups(&mut self, state: &mut State) {
         let Some((oldest, newest)) = self.checkpoint.unchecked.take_if(|_| state.catch_up.is_done()) else {
             return;
@@ -134,8 +134,8 @@ impl Client {
         self.following.delivered = Seen::default();
         state.forget_refusals();
         state.forget_failed_downloads();
-        // Forget the tasks and the relay's limits. `false` says that no interrupted pass is being repeated.
-        state.catch_up.start_over(false);
+        let was_interrupted = false;
+        state.catch_up.start_over(was_interrupted);
 
         self.plan_added_uploads(state);
         self.plan_downloads(state, now);
@@ -185,7 +185,6 @@ impl Client {
         let plan = self.cover_downloads(state, now);
         // The previous time of contact, at which the gap began.
         let contact = state.contact.replace(now).unwrap_or(now).min(now);
-        // False if the relay has refused the subscription for deletion requests.
         let serves_all_deletions = self.deletion_refusal.is_none();
 
         // A task whose last step has failed may be why the relay hung up. It is put back on top below, because the

@@ -1,11 +1,9 @@
 //! Ends a wait for the network when the app asks for a new connection (SYNC-14).
 //!
-//! A *mirror* is a loop that keeps an app's store in sync with a relay. An iteration of that loop cannot simply be
-//! dropped, because it may be in the middle of changing the mirror's state. So its wait for the relay fails instead,
-//! which the loop must handle at any time anyway.
+//! An iteration of the mirror's loop cannot simply be dropped, because it may be in the middle of changing the mirror's
+//! state. So its wait for the relay fails instead, which the loop must handle at any time anyway.
 //!
-//! The app asks for a new connection by incrementing `Settings::reconnections`. A request is pending while that
-//! counter differs from `handled`.
+//! The app asks for a new connection by incrementing `Settings::reconnections`.
 
 use std::mem;
 

@@ -1,11 +1,8 @@
-//! Intersections and differences of filters.
+//! Intersections and differences of filters, which tell a client what it must fetch after its filters have changed.
 //!
 //! A plain filter is a product of sets: of ids, authors, kinds, seconds, and the values of each tag. If filters
 //! cannot express a result exactly, a difference has too many events and an intersection too few. Either way, an event
 //! is fetched twice rather than never.
-//!
-//! An app's *mirror*, which keeps its store in sync with a relay, uses these operations to work out which events it
-//! must still fetch after its filters have changed.
 
 use esker_nostr::{Filter, SortedList};
 
@@ -93,7 +90,7 @@ pub(crate) fn contains(outer: &Filter, inner: &Filter) -> bool {
     intersection(inner, outer).as_ref() == Some(inner)
 }
 
-/// Returns the filters (*pieces*) for the events that `filter` asks for and `other` does not. There is one piece for
+/// Returns the filters for the events that `filter` asks for and `other` does not. There is one piece for
 /// each condition in which `other` is narrower. For example, the kinds 1 and 7 minus kind 1 since second 10 leave two
 /// pieces: kind 7, and kind 1 until second 9.
 ///

@@ -1,5 +1,4 @@
-//! Fetches the information document (NIP-11) of the relay that a synchronisation downloads from, to learn whether
-//! that relay hosts rooms (NIP-29 groups).
+//! Fetches the other relay's information document (NIP-11), to learn whether it hosts rooms.
 
 use std::{io, sync::Arc, time::Duration};
 
