@@ -1,8 +1,4 @@
 //! Checks events on all cores: their form, id and signature. Stored events skip the signature check.
-//!
-//! An import reads its *sources*, such as files, on one thread, which passes their entries to these threads in
-//! *blocks*. An *entry* is a piece of text that should be an event. The parameter `verify` says whether signatures are
-//! checked.
 
 use std::{
     io,
@@ -31,8 +27,13 @@ pub(super) struct Block {
     pub(super) source: Arc<str>,
     /// The texts of the entries, joined.
     pub(super) text: Vec<u8>,
-    /// The line number of each entry, with the index in `text` at which it ends, or the reason why it is not an event.
-    pub(super) lines: Vec<(u64, Result<usize, String>)>,
+    pub(super) entries: Vec<BlockEntry>,
+}
+
+pub(super) struct BlockEntry {
+    pub(super) line: u64,
+    /// The index in [`Block::text`] at which the entry ends, or the reason why it is not an event.
+    pub(super) end: Result<usize, String>,
 }
 
 /// The verdicts on the lines of a block.
@@ -62,7 +63,7 @@ pub(super) fn threads() -> usize {
 }
 
 /// Starts a checking thread per core. They end when the returned sender is dropped.
-pub(super) fn start(store: &Arc<dyn EventStore>, verify: bool) -> io::Result<CheckQueue> {
+pub(super) fn start(store: &Arc<dyn EventStore>, verify_signatures: bool) -> io::Result<CheckQueue> {
     let (sender, receiver) = mpsc::sync_channel::<(Block, oneshot::Sender<CheckedBlock>)>(threads());
     let receiver = Arc::new(Mutex::new(receiver));
 
@@ -73,9 +74,9 @@ pub(super) fn start(store: &Arc<dyn EventStore>, verify: bool) -> io::Result<Che
         thread::Builder::new().name("check".into()).spawn(move || {
             loop {
                 let next = receiver.lock().recv();
-                let Ok((block, answer)) = next else { break };
+                let Ok((block, verdicts_sender)) = next else { break };
                 // The receiver is gone if the import was stopped.
-                let _ = answer.send(check(block, store.as_ref(), verify, &runtime));
+                let _ = verdicts_sender.send(check(block, store.as_ref(), verify_signatures, &runtime));
             }
         })?;
     }
@@ -83,10 +84,10 @@ pub(super) fn start(store: &Arc<dyn EventStore>, verify: bool) -> io::Result<Che
 }
 
 /// Parses the entries of a block, marks the stored events as duplicates, and verifies the others.
-fn check(block: Block, store: &dyn EventStore, verify: bool, runtime: &Handle) -> CheckedBlock {
+fn check(block: Block, store: &dyn EventStore, verify_signatures: bool, runtime: &Handle) -> CheckedBlock {
     let mut start = 0;
-    let mut verdicts: Vec<(u64, Verdict)> = Vec::with_capacity(block.lines.len());
-    for (line, end) in block.lines {
+    let mut verdicts: Vec<(u64, Verdict)> = Vec::with_capacity(block.entries.len());
+    for BlockEntry { line, end } in block.entries {
         // Each entry begins where the previous one ended.
         let parsed = end.and_then(|end| parse(&block.text[std::mem::replace(&mut start, end)..end]));
         verdicts.push((line, parsed.unwrap_or_else(Verdict::Invalid)));
@@ -98,7 +99,7 @@ fn check(block: Block, store: &dyn EventStore, verify: bool, runtime: &Handle) -
         _ => None,
     });
     let mut stored = runtime
-        .block_on(are_stored(store, ids.collect(), verify))
+        .block_on(are_stored(store, ids.collect(), verify_signatures))
         .into_iter();
     for (_, verdict) in &mut verdicts {
         let Verdict::Valid(event, _) = verdict else {
@@ -106,7 +107,7 @@ fn check(block: Block, store: &dyn EventStore, verify: bool, runtime: &Handle) -
         };
         if stored.next().unwrap_or(false) {
             *verdict = Verdict::Duplicate;
-        } else if verify && let Err(error) = event.verify() {
+        } else if verify_signatures && let Err(error) = event.verify() {
             *verdict = Verdict::Invalid(error.to_string());
         }
     }
@@ -119,10 +120,10 @@ fn check(block: Block, store: &dyn EventStore, verify: bool, runtime: &Handle) -
 
 /// Returns whether each event is stored. The list is empty if the lookup was skipped or has failed. The insert
 /// then finds the duplicates, or reports the store's failure.
-async fn are_stored(store: &dyn EventStore, ids: Vec<EventId>, verify: bool) -> Vec<bool> {
+async fn are_stored(store: &dyn EventStore, ids: Vec<EventId>, verify_signatures: bool) -> Vec<bool> {
     let contains = async |ids| store.contains(ids).await.unwrap_or_default();
     // Without signature checks to save, the lookup pays off only if a sample has duplicates.
-    if verify
+    if verify_signatures
         || contains(ids.iter().copied().step_by(SAMPLE_INTERVAL).collect())
             .await
             .contains(&true)

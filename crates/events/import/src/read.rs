@@ -1,7 +1,7 @@
 //! Reads the input on a thread of its own, and passes blocks of entries to the checking threads.
 //!
-//! An *entry* is a piece of text that should be an event. Each block goes to the checking threads, which parse and
-//! verify blocks in any order. The receiver for its result goes into the import's queue, which keeps the input order.
+//! The checking threads parse and verify blocks in any order. The receiver for each block's result goes into the
+//! import's queue, which keeps the input order.
 
 use std::{io, mem, sync::Arc, thread};
 
@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::{
     ImportError,
-    check::{self, Block, CheckQueue, CheckedBlock},
+    check::{self, Block, BlockEntry, CheckQueue, CheckedBlock},
     source::{EntrySink, ImportSource},
 };
 
@@ -66,15 +66,14 @@ impl EntrySink for BlockBuilder {
     }
 
     fn add(&mut self, line: u64, entry: Result<&[u8], String>) -> io::Result<()> {
-        let Block { text, lines, .. } = &mut self.block;
-        // A block joins the texts of its entries. `lines` has the end of each in `text`, or the entry's error.
+        let Block { text, entries, .. } = &mut self.block;
         let end = entry.map(|entry| {
             text.extend_from_slice(entry);
             text.len()
         });
-        lines.push((line, end));
+        entries.push(BlockEntry { line, end });
 
-        if lines.len() >= BLOCK_LINES || text.len() >= BLOCK_BYTES {
+        if entries.len() >= BLOCK_LINES || text.len() >= BLOCK_BYTES {
             self.flush()?;
         }
         Ok(())
@@ -85,11 +84,11 @@ impl EntrySink for BlockBuilder {
         let block = mem::take(&mut self.block);
         self.block.source = Arc::clone(&block.source);
 
-        let (answer, checked) = oneshot::channel();
+        let (verdicts_sender, checked) = oneshot::channel();
         // An empty block is not sent. A closed queue or a failed send means that the import was stopped.
         let is_running = !self.items.is_closed()
-            && (block.lines.is_empty()
-                || self.checkers.send((block, answer)).is_ok()
+            && (block.entries.is_empty()
+                || self.checkers.send((block, verdicts_sender)).is_ok()
                     && self.items.blocking_send(Ok(checked)).is_ok());
         is_running
             .then_some(())

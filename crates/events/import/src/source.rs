@@ -1,7 +1,4 @@
-//! Unpacks a source of events, layer by layer, until it is text or a database (STORE-K08).
-//!
-//! A *source* is a file or standard input, and a *layer* is a compression or an archive around its content. The
-//! *entries* that are found, each a piece of text that should be an event, go to an `EntrySink`.
+//! Unpacks a source of events, one compression or archive after the other, until it is text or a database (STORE-K08).
 
 use std::{
     cell::Cell,
@@ -42,8 +39,14 @@ pub(super) trait EntrySink {
 /// A file with events, or `-` for standard input.
 pub struct ImportSource {
     path: PathBuf,
-    /// The format and the size of a regular file.
-    file: Option<(Format, u64)>,
+    /// `None` for a stream that can be read only once.
+    file: Option<RegularFile>,
+}
+
+#[derive(Clone, Copy)]
+struct RegularFile {
+    format: Format,
+    bytes: u64,
 }
 
 impl ImportSource {
@@ -57,8 +60,7 @@ impl ImportSource {
         Ok(Self { path, file })
     }
 
-    /// Returns the format and the size of a regular file, or `None` for a stream that can be read only once.
-    fn examine_file(path: &Path) -> Result<Option<(Format, u64)>, SourceError> {
+    fn examine_file(path: &Path) -> Result<Option<RegularFile>, SourceError> {
         if lines::is_pipe(path) {
             return Ok(None);
         }
@@ -82,14 +84,17 @@ impl ImportSource {
             Format::Unsupported(what) => return Err(SourceError::Unsupported(what)),
             _ => {}
         }
-        Ok(Some((format, data.len())))
+        Ok(Some(RegularFile {
+            format,
+            bytes: data.len(),
+        }))
     }
 
     /// The bytes that the progress bar will count, if they are known.
     pub fn bytes(&self) -> Option<u64> {
         self.file
-            .filter(|(format, _)| *format != Format::Sqlite)
-            .map(|(_, bytes)| bytes)
+            .filter(|file| file.format != Format::Sqlite)
+            .map(|file| file.bytes)
     }
 
     /// Passes all entries of the source to the sink.
@@ -103,16 +108,17 @@ impl ImportSource {
 
         let unpacker = Unpacker {
             bar,
-            before: bar.position(),
+            start_position: bar.position(),
             unpacked: Cell::new(0),
         };
 
         let mut read = || {
             sink.begin(&name)?;
-            match self.file {
-                Some((Format::Sqlite, _)) => database::read(&self.path, sink),
-                Some((Format::Zip, _)) => {
-                    unpacker.read_zip(&name, ProgressFile(File::open(&self.path)?, bar), 0, sink)
+            match self.file.map(|file| file.format) {
+                Some(Format::Sqlite) => database::read(&self.path, sink),
+                Some(Format::Zip) => {
+                    let file = File::open(&self.path)?;
+                    unpacker.read_zip(&name, ProgressFile { file, bar }, 0, sink)
                 }
                 _ if is_pipe => unpacker.read_any(&name, &mut bar.wrap_read(io::stdin()), 0, sink),
                 _ => unpacker.read_any(&name, &mut bar.wrap_read(File::open(&self.path)?), 0, sink),
@@ -126,8 +132,7 @@ impl ImportSource {
 struct Unpacker<'b> {
     /// Counts the bytes that are read from the source.
     bar: &'b ProgressBar,
-    /// The position of `bar` at the start of this source.
-    before: u64,
+    start_position: u64,
     /// The bytes that all layers have yielded so far.
     unpacked: Cell<u64>,
 }
@@ -253,17 +258,20 @@ fn spool(mut input: impl Read) -> Result<NamedTempFile, SourceError> {
 }
 
 /// A file whose reads advance a progress bar by their length, even after a seek.
-struct ProgressFile<'b>(File, &'b ProgressBar);
+struct ProgressFile<'b> {
+    file: File,
+    bar: &'b ProgressBar,
+}
 
 impl Read for ProgressFile<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0.read(buffer).inspect(|read| self.1.inc(*read as u64))
+        self.file.read(buffer).inspect(|read| self.bar.inc(*read as u64))
     }
 }
 
 impl Seek for ProgressFile<'_> {
     fn seek(&mut self, position: io::SeekFrom) -> io::Result<u64> {
-        self.0.seek(position)
+        self.file.seek(position)
     }
 }
 
@@ -277,13 +285,15 @@ impl<R: Read> Read for LimitedReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let Unpacker {
             bar,
-            before,
+            start_position,
             unpacked,
         } = self.unpacker;
         let read = self.input.read(buffer)?;
         unpacked.set(unpacked.get() + read as u64);
 
-        if unpacked.get() > UNPACKED_FREE + RATIO_MAX.saturating_mul(bar.position().saturating_sub(*before)) {
+        if unpacked.get()
+            > UNPACKED_FREE + RATIO_MAX.saturating_mul(bar.position().saturating_sub(*start_position))
+        {
             return Err(io::Error::other(format!(
                 "it unpacks to more than {RATIO_MAX} times its size; if that is right, unpack it first"
             )));

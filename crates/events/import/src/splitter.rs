@@ -1,16 +1,12 @@
 //! Finds the events in a text, however they are laid out or wrapped, in constant memory (STORE-K08).
 //!
-//! An *entry* is what the sink receives: the text of an event, or a report of something invalid. An object with
-//! the keys of an event is an entry. Any other object or array is a *wrapper*, and is searched for entries.
-//!
-//! The `Window` is a sliding buffer over the text. Its `peek`, `ahead` and `parse` consume nothing, `next(length)` is
-//! the range of the next bytes, and only the `skip` methods advance. A method that may read input takes the sink to
-//! flush it first, because a read may block.
+//! An object with the [keys of an event](EventKeys) is an entry. Any other object or array is a [`Wrapper`], and is
+//! searched for entries.
 //!
 //! The splitter guarantees the following:
 //!
 //! - Nothing is dropped silently. Text that stands where an event is expected is reported, once for each line.
-//! - Malformed JSON (*damage*) costs no other event, because the search resumes behind it.
+//! - Malformed JSON ([damage](Splitter::damage)) costs no other event, because the search resumes behind it.
 //! - The work is bounded: the search ends after [`GAP_MAX`] bytes without an event.
 
 #[cfg(test)]
@@ -37,11 +33,11 @@ const INVALID_COST: u64 = 256;
 /// The longest text before the JSON of a line, such as `< ` or `const data = `.
 const PREFIX_MAX: usize = 200;
 
-/// The beginnings of lines that are skipped without a report: comments, and what command-line clients and event streams
-/// print between messages. The two that begin comments must stay first, because `word` relies on that.
+/// The beginnings of comments, which are skipped without a report.
+const COMMENTS: &[&str] = &["#", "//"];
+/// The beginnings of what command-line clients and event streams print between messages. Such lines are skipped without
+/// a report too.
 const CHATTER: &[&str] = &[
-    "#",
-    "//",
     "Connected",
     "Disconnected",
     "connecting to ",
@@ -81,9 +77,9 @@ impl EventKeys {
 struct Wrapper {
     /// The line on which it begins.
     line: u64,
-    role: WrapperKind,
-    /// The number of entries before it. While `Splitter::entries` has the same value, it contains no entry.
-    entries: u64,
+    kind: WrapperKind,
+    /// While `Splitter::entries` has the same value, the wrapper contains no entry.
+    entries_before: u64,
     /// The range of its text, if it is an object that fits into the window.
     text: Option<Range<usize>>,
     /// True until a value other than an event is found in it.
@@ -95,8 +91,10 @@ enum WrapperKind {
     /// An array that is not a protocol message.
     Array,
     Object,
-    /// A Nostr message such as `["EVENT", …]` or `["EOSE", …]`. The flag is `true` for `EVENT`.
-    Message(bool),
+    /// The Nostr message `["EVENT", …]`.
+    EventMessage,
+    /// Any other Nostr message, such as `["EOSE", …]`.
+    OtherMessage,
 }
 
 /// The state of the search through one text.
@@ -107,12 +105,11 @@ struct Splitter<'s, R, S> {
     wrappers: Vec<Wrapper>,
     /// The number of entries so far, valid or not.
     entries: u64,
-    /// The line of the last report.
-    reported: u64,
+    last_reported_line: u64,
     /// The line of the damage, until the next event or the next line that is not indented.
-    damaged: Option<u64>,
-    /// The value of `Window::work` at the last event, less `INVALID_COST` for each invalid entry since. `work` counts
-    /// the bytes that were skipped or parsed without success. Its distance from this field is what `GAP_MAX` limits.
+    damaged_line: Option<u64>,
+    /// The value of [`Window::work`] at the last event, less `INVALID_COST` for each invalid entry since. `GAP_MAX` limits
+    /// the work beyond it.
     gap_start: i128,
 }
 
@@ -129,12 +126,12 @@ pub(super) fn split(input: impl Read, sink: &mut impl EntrySink) -> Result<(), S
         sink,
         wrappers: Vec::new(),
         entries: 0,
-        reported: 0,
-        damaged: None,
+        last_reported_line: 0,
+        damaged_line: None,
         gap_start: 0,
     };
     splitter
-        .run()
+        .split_all()
         .map_err(|error| SplitError(splitter.window.line(), error))
 }
 
@@ -151,7 +148,7 @@ fn begins_json(text: &[u8]) -> bool {
 
 impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
     /// Reads the whole text. The next byte decides what is read next.
-    fn run(&mut self) -> io::Result<()> {
+    fn split_all(&mut self) -> io::Result<()> {
         while let Some(byte) = self.window.peek(self.sink)? {
             if i128::from(self.window.work()) - self.gap_start > GAP_MAX.into() {
                 return Err(io::Error::other(format!(
@@ -160,7 +157,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
                 )));
             }
 
-            if let Some(line) = self.damaged {
+            if let Some(line) = self.damaged_line {
                 self.recover(byte, line)?;
                 continue;
             }
@@ -181,7 +178,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
             }
         }
 
-        if self.wrappers.is_empty() || self.damaged.is_some() {
+        if self.wrappers.is_empty() || self.damaged_line.is_some() {
             return Ok(());
         }
         self.report(
@@ -214,18 +211,20 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
     /// Moves past an event of this length, which ends any damage and restarts the count towards `GAP_MAX`.
     fn found_event(&mut self, length: usize) {
         self.window.skip(length);
-        self.damaged = None;
+        self.damaged_line = None;
         self.gap_start = self.window.work().into();
         self.entries += 1;
     }
 
     /// Enters the wrapper that begins at the next byte.
-    fn open(&mut self, role: WrapperKind, text: Option<Range<usize>>) -> io::Result<()> {
-        let is_in_message = self
-            .wrappers
-            .last()
-            .is_some_and(|wrapper| matches!(wrapper.role, WrapperKind::Message(_)));
-        if role == WrapperKind::Array && is_in_message && self.window.is_at_line_start() {
+    fn open(&mut self, kind: WrapperKind, text: Option<Range<usize>>) -> io::Result<()> {
+        let is_in_message = self.wrappers.last().is_some_and(|wrapper| {
+            matches!(
+                wrapper.kind,
+                WrapperKind::EventMessage | WrapperKind::OtherMessage
+            )
+        });
+        if kind == WrapperKind::Array && is_in_message && self.window.is_at_line_start() {
             // The message on the line before was cut off.
             self.close_last()?;
         }
@@ -239,8 +238,8 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
         self.note_value();
         self.wrappers.push(Wrapper {
             line: self.window.line(),
-            role,
-            entries: self.entries,
+            kind,
+            entries_before: self.entries,
             text,
             is_empty: true,
         });
@@ -252,8 +251,8 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
     /// that value decides whether the array is a message.
     fn note_value(&mut self) -> Option<&mut Wrapper> {
         let wrapper = self.wrappers.last_mut()?;
-        let is_first = std::mem::take(&mut wrapper.is_empty) && wrapper.entries == self.entries;
-        (is_first && wrapper.role == WrapperKind::Array).then_some(wrapper)
+        let is_first = std::mem::take(&mut wrapper.is_empty) && wrapper.entries_before == self.entries;
+        (is_first && wrapper.kind == WrapperKind::Array).then_some(wrapper)
     }
 
     /// Handles a closing bracket.
@@ -270,7 +269,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
         let Some(wrapper) = self
             .wrappers
             .pop()
-            .filter(|wrapper| wrapper.entries == self.entries)
+            .filter(|wrapper| wrapper.entries_before == self.entries)
         else {
             return Ok(());
         };
@@ -279,18 +278,18 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
         let is_in_list = matches!(
             self.wrappers[..],
             [Wrapper {
-                role: WrapperKind::Array | WrapperKind::Message(true),
+                kind: WrapperKind::Array | WrapperKind::EventMessage,
                 ..
             }]
         );
-        match (wrapper.role, wrapper.text) {
+        match (wrapper.kind, wrapper.text) {
             // The object is passed on as an event, so that the parser's error names the missing field.
             (WrapperKind::Object, Some(text)) if self.wrappers.is_empty() || is_in_list => {
                 self.count_invalid(wrapper.line);
                 Ok(self.sink.add(wrapper.line, Ok(self.window.text(text)))?)
             }
             // Other messages and empty arrays are not expected to have events.
-            (WrapperKind::Message(false), _) => Ok(()),
+            (WrapperKind::OtherMessage, _) => Ok(()),
             (WrapperKind::Array, _) if wrapper.is_empty => Ok(()),
             _ if self.wrappers.is_empty() => self.report(wrapper.line, "there is no event in this JSON"),
             _ => Ok(()),
@@ -328,9 +327,13 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
         // An array that begins with a verb, such as `EVENT` or `NEG-MSG`, is a message of the protocol.
         let name = &text[1..length - 1];
         let is_verb = name.len() >= 2 && name.iter().all(|byte| byte.is_ascii_uppercase() || *byte == b'-');
-        let role = WrapperKind::Message(name == b"EVENT");
+        let kind = if name == b"EVENT" {
+            WrapperKind::EventMessage
+        } else {
+            WrapperKind::OtherMessage
+        };
         if let Some(wrapper) = self.note_value().filter(|_| is_verb) {
-            wrapper.role = role;
+            wrapper.kind = kind;
         }
         self.window.skip(length);
         Ok(())
@@ -356,12 +359,11 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
         }
 
         // JSON may follow a prefix such as a timestamp, but not the start of a comment.
-        let is_comment = CHATTER[..2]
-            .iter()
-            .any(|start| text.starts_with(start.as_bytes()));
-        let is_chatter = CHATTER.iter().any(|start| text.starts_with(start.as_bytes()));
+        let begins_with_any = |starts: &[&str]| starts.iter().any(|start| text.starts_with(start.as_bytes()));
+        let is_comment = begins_with_any(COMMENTS);
+        let is_chatter = is_comment || begins_with_any(CHATTER);
         // Skip to the JSON on this line, unless a quote or a NUL byte comes first. A line without such JSON is damage,
-        // unless it is in `CHATTER`.
+        // unless it is a comment or chatter.
         match (0..text.len()).find(|at| matches!(text[*at], b'"' | 0) || begins_json(&text[*at..])) {
             Some(json) if begins_json(&text[json..]) && !is_comment => self.window.skip(json),
             _ if is_chatter => self.window.skip_line(self.sink, ENTRY_MAX)?,
@@ -375,7 +377,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
         let line = self.window.line();
         // Each ASCII character of UTF-16 or UTF-32 has a zero among its first two bytes.
         let has_zero = self.window.ahead(2, self.sink)?.contains(&0);
-        self.damaged = Some(line);
+        self.damaged_line = Some(line);
         self.window.skip(1);
         if has_zero {
             self.report(line, &EncodingError::ZeroBytes.to_string())
@@ -392,7 +394,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
         if self.window.is_at_line_start() && !matches!(byte, b' ' | b'\t' | b'\r' | b'\n' | b'}' | b']') {
             // The wrappers that began on the damaged line or later are abandoned.
             self.wrappers.retain(|wrapper| wrapper.line < line);
-            self.damaged = None;
+            self.damaged_line = None;
         } else if byte == b'{'
             && let Parsed::Value(keys, length) = self.window.parse::<EventKeys>(self.sink)?
             && keys.is_event()
@@ -406,7 +408,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
 
     /// Reports an invalid entry, unless its line was already reported.
     fn report(&mut self, line: u64, reason: &str) -> io::Result<()> {
-        let is_new = line != self.reported;
+        let is_new = line != self.last_reported_line;
         self.count_invalid(line);
         if is_new {
             self.sink.add(line, Err(format!("invalid: {reason}")))?;
@@ -416,7 +418,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
 
     /// Counts an invalid entry, and marks its line as reported.
     fn count_invalid(&mut self, line: u64) {
-        self.reported = line;
+        self.last_reported_line = line;
         self.entries += 1;
         self.gap_start -= i128::from(INVALID_COST);
     }

@@ -1,11 +1,10 @@
 //! Decides whether a batch of changes ends in a state that the store was in.
 //!
-//! A store passes each of its own commits to its observers as one batch. The commits of other processes come
-//! as pages of the change log. A page can end inside a commit, and omits events that were removed since.
+//! A page of the change log can end inside a commit, and omits events that were removed since.
 //!
 //! A live query may show only results that match a state of the store, so it must know whether it has seen whole
-//! commits. Each change has an *offset*, its position in the change log. Offsets are consecutive, so a gap between
-//! two of them means that a change was omitted. Whenever a batch may be incomplete, `whole_after` moves past it.
+//! commits. Offsets are consecutive, so a gap between two of them means that a change was omitted. Whenever a batch may be
+//! incomplete, [`BatchEnd::whole_after`] moves past it.
 
 use esker_events_api::{Change, PageLimits};
 

@@ -1,8 +1,7 @@
 //! The input of live queries and subscribers: a stream of the store's changes that match some filters.
 //!
-//! The dispatcher is the thread that matches each commit against all filters. An `Observation` is one bounded
-//! channel from it, which ends permanently if its reader *lags*, that is, lets the channel fill up. A feed reports the
-//! lag, starts a new observation, and ends only when the store closes or the dispatcher stops.
+//! An [`Observation`] ends permanently if its reader lets the channel fill up. A feed reports that lag, starts a new
+//! observation, and ends only when the store closes or the dispatcher stops.
 
 use std::{
     sync::Arc,

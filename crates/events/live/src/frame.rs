@@ -43,7 +43,7 @@ impl Frame {
     }
 
     /// The number of bytes that other connections may keep as well: the length of a live event's body.
-    pub(crate) fn shared(&self) -> usize {
+    pub(crate) fn shared_bytes(&self) -> usize {
         match self {
             Self::Event { body, live: true, .. } => body.len(),
             _ => 0,

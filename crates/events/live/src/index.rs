@@ -1,12 +1,10 @@
 //! The filter index: finds the subscribers that an event could match without asking each (LIVE-01 to 05).
 //!
-//! Each indexed value has a *bucket* of subscribers. An *entry* is one subscriber's membership of one bucket. The
-//! bucket records it as a `Member`, and the subscriber as an `Entry`. These two always hold each other's position, so
-//! removing a subscriber needs no search.
+//! Each indexed value has a [`Bucket`] of subscribers. The bucket records a subscriber as a [`Member`], and the
+//! subscriber records the bucket as an [`Entry`]. These two always hold each other's position, so removing a subscriber
+//! needs no search.
 //!
-//! A *subscriber* is the caller's id `S` for a set of filters. Inside the index it has a *slot*, which is its
-//! position in `visits` and `entries`. A *dimension* is the field of an event by which a filter is indexed. Each
-//! lookup has a number, and *stamps* what it visits with that number, so that it reports each subscriber once.
+//! Each lookup has a number, and stamps what it visits with that number, so that it reports each subscriber once.
 
 use std::{
     collections::{HashMap, HashSet, hash_map},
@@ -16,7 +14,8 @@ use std::{
 
 use esker_nostr::{EventFields, Filter, TagCondition};
 
-/// An inverted index of filters, by the values that an event must have (LIVE-01).
+/// An inverted index of filters, by the values that an event must have (LIVE-01). `S` is the caller's id of a
+/// subscriber, which has a set of filters.
 ///
 /// A filter is entered under its most selective dimension (LIVE-02): ids, else authors, else its first tag
 /// (`#x`, which needs any of its values, before `&x`, which needs all), else kinds, else a bucket that every event
@@ -34,13 +33,10 @@ pub struct FilterIndex<S> {
     // more of them fit into the CPU's cache.
     visits: Vec<Visit<S>>,
     entries: Vec<Vec<Entry>>,
-    /// The slots that can be reused.
-    free: Vec<u32>,
-    /// The slot of each subscriber.
-    by_subscriber: HashMap<S, u32>,
+    free_slots: Vec<u32>,
+    slots: HashMap<S, u32>,
     counts: EntryCounts,
-    // The number of the current lookup. Visited buckets and subscribers carry it as their stamp.
-    lookup: u64,
+    lookup_number: u64,
     // The number of entries written or removed and of members visited.
     #[cfg(test)]
     touched: u64,
@@ -74,11 +70,12 @@ struct Visit<S> {
 
 /// The subscriber's side of an entry. `position` is its place in the bucket.
 struct Entry {
-    key: u64,
+    hash: u64,
     position: u32,
     dimension: Dimension,
 }
 
+/// The field of an event by which a filter is indexed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Dimension {
     Id,
@@ -87,6 +84,13 @@ enum Dimension {
     Kind,
     /// One bucket for the filters without an indexable value. Every event visits it.
     Unindexed,
+}
+
+/// A value's hash, under which `FilterIndex::buckets` has its bucket, and its dimension.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct BucketKey {
+    hash: u64,
+    dimension: Dimension,
 }
 
 impl<S> fmt::Debug for FilterIndex<S> {
@@ -109,10 +113,10 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
             buckets: HashMap::default(),
             visits: Vec::new(),
             entries: Vec::new(),
-            free: Vec::new(),
-            by_subscriber: HashMap::new(),
+            free_slots: Vec::new(),
+            slots: HashMap::new(),
             counts: EntryCounts::default(),
-            lookup: 0,
+            lookup_number: 0,
             #[cfg(test)]
             touched: 0,
         }
@@ -134,7 +138,7 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
 
     /// Removes a subscriber. `false` if it was not registered.
     pub fn unregister(&mut self, subscriber: S) -> bool {
-        let Some(slot) = self.by_subscriber.remove(&subscriber) else {
+        let Some(slot) = self.slots.remove(&subscriber) else {
             return false;
         };
 
@@ -142,32 +146,32 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
             self.remove_entry(&entry);
         }
         self.entries[slot as usize] = Vec::new();
-        self.free.push(slot);
+        self.free_slots.push(slot);
         true
     }
 
     /// Calls `found` once for each subscriber that the event could match, in no order.
     pub fn for_each_candidate<E: EventFields>(&mut self, event: &E, mut found: impl FnMut(S)) {
-        self.lookup += 1;
+        self.lookup_number += 1;
         let Self {
             hasher,
             buckets,
             visits,
             counts,
-            lookup,
+            lookup_number,
             ..
         } = self;
         #[cfg(test)]
         let touched = &mut self.touched;
 
-        let mut visit = |key: u64| {
-            let members = match buckets.get_mut(&key) {
+        let mut visit = |key: BucketKey| {
+            let members = match buckets.get_mut(&key.hash) {
                 None => return,
                 Some(Bucket::One(member)) => std::slice::from_ref(member),
                 // An event may repeat a tag. Its subscribers are visited once.
-                Some(Bucket::Many(many)) if many.stamp == *lookup => return,
+                Some(Bucket::Many(many)) if many.stamp == *lookup_number => return,
                 Some(Bucket::Many(many)) => {
-                    many.stamp = *lookup;
+                    many.stamp = *lookup_number;
                     &many.members
                 }
             };
@@ -177,33 +181,33 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
                     *touched += 1;
                 }
                 let visit = &mut visits[member.slot as usize];
-                if visit.stamp != *lookup {
-                    visit.stamp = *lookup;
+                if visit.stamp != *lookup_number {
+                    visit.stamp = *lookup_number;
                     found(visit.subscriber);
                 }
             }
         };
 
         if counts.any(Dimension::Id) {
-            visit(key(hasher, Dimension::Id, event.id()).0);
+            visit(key(hasher, Dimension::Id, event.id()));
         }
         if counts.any(Dimension::Author) {
-            visit(key(hasher, Dimension::Author, event.pubkey()).0);
+            visit(key(hasher, Dimension::Author, event.pubkey()));
         }
         if counts.any_tag() {
             event.any_tag(&mut |name, value| {
                 if counts.any(Dimension::Tag(name)) {
-                    visit(key(hasher, Dimension::Tag(name), value).0);
+                    visit(key(hasher, Dimension::Tag(name), value));
                 }
                 // `any_tag` would stop at `true`, and every tag has to be visited.
                 false
             });
         }
         if counts.any(Dimension::Kind) {
-            visit(key(hasher, Dimension::Kind, event.kind()).0);
+            visit(key(hasher, Dimension::Kind, event.kind()));
         }
         if counts.any(Dimension::Unindexed) {
-            visit(unindexed(hasher).0);
+            visit(unindexed(hasher));
         }
     }
 
@@ -216,27 +220,30 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
 
     /// Calls `visit` for each subscriber, in no order.
     pub fn for_each(&self, visit: impl FnMut(S)) {
-        self.by_subscriber.keys().copied().for_each(visit);
+        self.slots.keys().copied().for_each(visit);
     }
 
     /// The number of subscribers with an entry.
     pub fn len(&self) -> usize {
-        self.by_subscriber.len()
+        self.slots.len()
     }
 
     /// `true` if no subscriber and no bucket is left.
     pub fn is_empty(&self) -> bool {
-        self.by_subscriber.is_empty() && self.buckets.is_empty()
+        self.slots.is_empty() && self.buckets.is_empty()
     }
 
     /// Adds a subscriber to the buckets with these keys, unless it is already in them.
-    fn add_entries(&mut self, mut keys: Vec<(u64, Dimension)>, subscriber: S) {
+    fn add_entries(&mut self, mut keys: Vec<BucketKey>, subscriber: S) {
         keys.sort_unstable();
         keys.dedup();
-        let slot = match self.by_subscriber.get(&subscriber) {
+        let slot = match self.slots.get(&subscriber) {
             Some(&slot) => {
                 let entries = &self.entries[slot as usize];
-                let known: HashSet<_> = entries.iter().map(|entry| (entry.key, entry.dimension)).collect();
+                let known: HashSet<_> = entries
+                    .iter()
+                    .map(|&Entry { hash, dimension, .. }| BucketKey { hash, dimension })
+                    .collect();
                 keys.retain(|key| !known.contains(key));
                 slot
             }
@@ -246,12 +253,12 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
 
         let entries = &mut self.entries[slot as usize];
         entries.reserve_exact(keys.len());
-        for (key, dimension) in keys {
+        for BucketKey { hash, dimension } in keys {
             let member = Member {
                 slot,
                 entry: to_u32(entries.len()),
             };
-            let position = match self.buckets.entry(key) {
+            let position = match self.buckets.entry(hash) {
                 hash_map::Entry::Vacant(vacant) => {
                     vacant.insert(Bucket::One(member));
                     0
@@ -259,7 +266,7 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
                 hash_map::Entry::Occupied(mut bucket) => bucket.get_mut().push(member),
             };
             entries.push(Entry {
-                key,
+                hash,
                 position,
                 dimension,
             });
@@ -273,7 +280,7 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
 
     /// Removes an entry from its bucket, and corrects the position of the member that takes its place.
     fn remove_entry(&mut self, entry: &Entry) {
-        let hash_map::Entry::Occupied(mut bucket) = self.buckets.entry(entry.key) else {
+        let hash_map::Entry::Occupied(mut bucket) = self.buckets.entry(entry.hash) else {
             unreachable!("each entry is a member of its bucket")
         };
         match bucket.get_mut() {
@@ -301,7 +308,7 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
     /// Gives a new subscriber a slot, and reuses a free one if possible.
     fn take_slot(&mut self, subscriber: S) -> u32 {
         // A reused slot can keep its old stamp, because every later lookup has a higher number.
-        let slot = if let Some(slot) = self.free.pop() {
+        let slot = if let Some(slot) = self.free_slots.pop() {
             self.visits[slot as usize].subscriber = subscriber;
             slot
         } else {
@@ -309,7 +316,7 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
             self.entries.push(Vec::new());
             to_u32(self.visits.len() - 1)
         };
-        self.by_subscriber.insert(subscriber, slot);
+        self.slots.insert(subscriber, slot);
         slot
     }
 }
@@ -334,7 +341,7 @@ impl Bucket {
 }
 
 /// Appends the keys of a filter's buckets: one for each value of its most selective dimension (LIVE-02).
-fn keys_of(hasher: &RandomState, filter: &Filter, keys: &mut Vec<(u64, Dimension)>) {
+fn keys_of(hasher: &RandomState, filter: &Filter, keys: &mut Vec<BucketKey>) {
     if filter.matches_nothing() {
         return;
     }
@@ -369,12 +376,14 @@ fn keys_of(hasher: &RandomState, filter: &Filter, keys: &mut Vec<(u64, Dimension
     }
 }
 
-/// Returns the key of the bucket for a value, together with its dimension.
-fn key(hasher: &RandomState, dimension: Dimension, value: impl Hash) -> (u64, Dimension) {
-    (hasher.hash_one((dimension, value)), dimension)
+fn key(hasher: &RandomState, dimension: Dimension, value: impl Hash) -> BucketKey {
+    BucketKey {
+        hash: hasher.hash_one((dimension, value)),
+        dimension,
+    }
 }
 
-fn unindexed(hasher: &RandomState) -> (u64, Dimension) {
+fn unindexed(hasher: &RandomState) -> BucketKey {
     key(hasher, Dimension::Unindexed, ())
 }
 
@@ -412,7 +421,7 @@ impl EntryCounts {
         let count = match dimension {
             Dimension::Id => self.ids,
             Dimension::Author => self.authors,
-            Dimension::Tag(name) => self.names[Self::name(name)],
+            Dimension::Tag(name) => self.names[Self::name_index(name)],
             Dimension::Kind => self.kinds,
             Dimension::Unindexed => self.unindexed,
         };
@@ -429,7 +438,7 @@ impl EntryCounts {
             Dimension::Author => &mut self.authors,
             Dimension::Tag(name) => {
                 self.tags = self.tags.wrapping_add_signed(by);
-                &mut self.names[Self::name(name)]
+                &mut self.names[Self::name_index(name)]
             }
             Dimension::Kind => &mut self.kinds,
             Dimension::Unindexed => &mut self.unindexed,
@@ -437,8 +446,7 @@ impl EntryCounts {
         *count = count.wrapping_add_signed(by);
     }
 
-    /// Returns the index of a tag's name in `names`.
-    fn name(name: char) -> usize {
+    fn name_index(name: char) -> usize {
         if name.is_ascii() { name as usize } else { 128 }
     }
 }

@@ -4,8 +4,10 @@
 //!
 //! - [`FilterIndex`] finds the subscriptions that an event could match without asking each one.
 //! - [`Dispatcher`] is a thread with such an index. It gets each commit in order and delivers its events to
-//!   the matching [`Sink`]s and [`Observation`]s.
-//! - [`Subscription`] is the sink of one `REQ`. It joins stored and live events so that each arrives once.
+//!   the matching [`Sink`]s and [`Observation`]s. Changes reach it in *batches*: one commit of this process, or one
+//!   page of the change log for the commits of other processes.
+//! - [`Subscription`] is the sink of one `REQ`. It joins the query's *stored* events and the dispatcher's *live* events
+//!   so that each arrives once.
 //! - [`LiveQuery`] is a sorted result that follows the store, and [`LiveResults`] is its stream.
 //! - [`Subscriber`] is an app's stream of matching changes.
 //! - [`Outbound`] is a connection's bounded outgoing buffer. A client that stops reading harms only itself.

@@ -1,16 +1,13 @@
 //! Live queries: a sorted result that stays true while events come and go (LIVE-16).
 //!
-//! The store records its changes in a log, and an *offset* is a change's position in that log. The *dispatcher* is a
-//! thread that matches new changes against filters. The *feed* brings the matching ones from that thread, in *batches*:
-//! one commit of this process, or one page of the log for the commits of other processes. A batch is any number of
-//! `Message::Change`, followed by a `Message::BatchEnd`.
+//! The `ChangeFeed` brings the matching changes in batches, each of which ends with a `Message::BatchEnd`.
 //!
-//! Changes are applied to the *draft*, a working copy of the result. It is *published*, and so becomes visible to the
-//! caller, only when it equals a state of the store. That holds after a whole commit. It may not hold after a page of
-//! the log or a query, because both omit events that are removed meanwhile. The live query then reads the log to its
-//! end, which brings the draft to the newest commit.
+//! Changes are applied to the `Draft`. It is published, and so becomes visible to the caller, only when it equals a
+//! state of the store. That holds after a whole commit. It may not hold after a page of the log or a query, because both
+//! omit events that are removed meanwhile. The live query then reads the log to its end, which brings the draft to the
+//! newest commit.
 //!
-//! A load first notes the end of the log, then fills the draft with queries (*refills*), and then reads the log
+//! A load first notes the end of the log, then fills the draft with queries (refills), and then reads the log
 //! from the noted position. A refill also runs when a removal leaves a filter with fewer events than its limit.
 
 mod draft;
@@ -226,8 +223,8 @@ impl LiveQuery {
                 };
                 self.read = FutureSlot::new(Some(read));
             }
-            let answer = ready!(self.read.poll(cx))?;
-            self.apply_read(answer);
+            let result = ready!(self.read.poll(cx))?;
+            self.apply_read(result);
         }
     }
 
@@ -243,8 +240,8 @@ impl LiveQuery {
     }
 
     /// Applies the result of the read that `next_read` has started.
-    fn apply_read(&mut self, answer: ReadResult) {
-        match answer {
+    fn apply_read(&mut self, result: ReadResult) {
+        match result {
             ReadResult::LogEnd(position) => self.position = Some(position),
             ReadResult::Refill(refill, events) => {
                 self.draft.refill(&refill, &events);

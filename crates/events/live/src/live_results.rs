@@ -1,5 +1,4 @@
-//! A live query as a stream of whole results (LIVE-21). A *live query* keeps the result of some filters up to date
-//! while the store changes.
+//! A [`LiveQuery`] as a stream of whole results (LIVE-21).
 
 use std::{
     fmt, mem,

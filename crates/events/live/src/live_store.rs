@@ -1,7 +1,4 @@
 //! Opens an app's live queries and subscribers, and observes the store only while there are any (STORE-I04).
-//!
-//! A live query is a result that stays up to date, and a subscriber is a stream of matching changes. Both read a
-//! `ChangeFeed` from the dispatcher, which is a thread that matches each commit against their filters.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 

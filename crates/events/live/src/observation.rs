@@ -1,8 +1,8 @@
 //! Observations: streams of matching inserts and removals, with which code in the process keeps a view up to
 //! date (LIVE-15).
 //!
-//! An observation is the reading end of a bounded channel. The dispatcher, a thread that matches each commit
-//! against all registered filters, holds the sending end and drops it to end the observation.
+//! An observation is the reading end of a bounded channel. The dispatcher holds the sending end, and drops it to end the
+//! observation.
 
 use std::{
     future::poll_fn,
@@ -54,7 +54,6 @@ impl Observation {
         let (sender, receiver) = mpsc::channel(capacity.max(1));
         let lagged = Arc::new(AtomicBool::new(false));
         let target = Target::Observer(ObservationSender::new(sender, Arc::clone(&lagged), delivery));
-        // `None` means that this registration replaces no earlier one.
         let registration = Registration::new(queue.register(filters, target, None), Arc::clone(&queue));
         Self {
             receiver,

@@ -1,9 +1,6 @@
 //! The dispatcher's end of an observation, and the changes that it sends.
 //!
-//! An *observation* is a bounded channel of the store's changes that match some filters, and its reader is the
-//! *observer*. The *dispatcher* is the thread that fills it. Changes arrive in *batches*: one commit, or one page
-//! of the change log. The dispatcher never waits, so an observer whose channel is full has *lagged*, and is
-//! dropped.
+//! The dispatcher never waits, so an observer whose channel is full has lagged, and is dropped.
 
 use std::{
     cell::Cell,

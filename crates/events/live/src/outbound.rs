@@ -1,14 +1,14 @@
 //! The outgoing buffer of a connection. It is bounded, so that a client that stops reading harms only
 //! itself (LIVE-12).
 //!
-//! A frame that counts against the limits is in one of three places. It is in the queue, ready to be sent. Or it
-//! carries an event that this client has published, and waits in `Unanswered` for that event's `OK`, its *answer*.
-//! Or it is a live event that a subscription *holds back* until its stored events are sent, and only its space is
-//! reserved in this buffer. A *live* event is one that was accepted after the subscription began.
+//! A [`Frame`] that counts against the limits is in one of three places:
 //!
-//! The buffer also reports its memory to the connection's `Account`. All accounts draw on one `Budget`, which limits
-//! the memory of all connections together. The body of a live event is *shared*: all connections that send it refer to
-//! one copy, so the budget counts it once.
+//! - It is in the queue, ready to be sent.
+//! - It carries an event that this client has published, and waits in [`Unanswered`] for that event's `OK`.
+//! - It is a live event that a subscription holds back until its stored events are sent. Only its space is reserved here.
+//!
+//! The buffer also charges its memory to the connection's [`Account`]. All connections that send a live event refer to
+//! one copy of its body, so the [`Budget`] counts that once.
 
 use std::{
     borrow::Cow,
@@ -88,8 +88,8 @@ struct BufferState {
     /// The payload bytes of the frames in `queue` and in `unanswered`.
     bytes: usize,
     /// The part of `bytes` that is shared with other connections.
-    shared: usize,
-    held: ReservedSpace,
+    shared_bytes: usize,
+    reserved: ReservedSpace,
     /// The client's own events, and the frames that wait for their answers.
     /// `None` if no event is announced, so that an idle connection takes less memory.
     unanswered: Option<Box<Unanswered>>,
@@ -98,7 +98,7 @@ struct BufferState {
     /// Set once the buffer takes no more frames.
     closing: Option<Closing>,
     /// True if the waiting frames were dropped instead of sent.
-    aborted: bool,
+    is_aborted: bool,
 }
 
 /// The space reserved for live events that subscriptions hold back until their stored events are sent.
@@ -125,12 +125,12 @@ impl Outbound {
             state: Mutex::new(BufferState {
                 queue: VecDeque::new(),
                 bytes: 0,
-                shared: 0,
-                held: ReservedSpace::default(),
+                shared_bytes: 0,
+                reserved: ReservedSpace::default(),
                 unanswered: None,
                 memory: Charge::new(&account),
                 closing: None,
-                aborted: false,
+                is_aborted: false,
             }),
             account,
             ready: Notify::new(),
@@ -219,8 +219,7 @@ impl Outbound {
         true
     }
 
-    /// Returns once no frame of one subscription waits for an answer. `head` is the text with which that
-    /// subscription's messages begin, such as `["EVENT","id",`.
+    /// Returns once no frame of the subscription with this [head](Frame::head) waits for an answer.
     pub(crate) async fn all_answered(&self, head: &str) {
         let waiting = || {
             let mut state = self.lock();
@@ -291,7 +290,7 @@ impl Outbound {
     pub async fn aborted(&self) {
         loop {
             let notified = self.aborted.notified();
-            if self.lock().aborted {
+            if self.lock().is_aborted {
                 return;
             }
             notified.await;
@@ -325,7 +324,7 @@ impl Outbound {
     }
 
     /// Reserves space for an event that is held back. `false` as for [`push`](Self::push).
-    pub(crate) fn hold(&self, bytes: usize) -> bool {
+    pub(crate) fn reserve(&self, bytes: usize) -> bool {
         let mut state = self.lock();
         if state.closing.is_some() {
             return false;
@@ -334,8 +333,8 @@ impl Outbound {
             return self.overflow(state);
         }
 
-        state.held.frames += 1;
-        state.held.bytes += bytes;
+        state.reserved.frames += 1;
+        state.reserved.bytes += bytes;
         state.charge();
         true
     }
@@ -343,17 +342,17 @@ impl Outbound {
     /// Frees the space of events that were held back.
     pub(crate) fn release(&self, frames: usize, bytes: usize) {
         let mut state = self.lock();
-        state.held.frames -= frames;
-        state.held.bytes -= bytes;
+        state.reserved.frames -= frames;
+        state.reserved.bytes -= bytes;
         state.charge();
     }
 
     /// Appends events that were held back, in their reserved space.
-    pub(crate) fn push_held(&self, frames: impl IntoIterator<Item = Frame>) {
+    pub(crate) fn push_reserved(&self, frames: impl IntoIterator<Item = Frame>) {
         let mut state = self.lock();
         for frame in frames {
-            state.held.frames -= 1;
-            state.held.bytes -= frame.len();
+            state.reserved.frames -= 1;
+            state.reserved.bytes -= frame.len();
             if state.closing.is_none() {
                 state.append(frame);
             }
@@ -379,7 +378,7 @@ impl Outbound {
             // A frame without payload counts as one byte, so that the loop ends.
             taken += frame.len().max(1);
             state.bytes -= frame.len();
-            state.shared -= frame.shared();
+            state.shared_bytes -= frame.shared_bytes();
             into.push(frame);
         }
 
@@ -409,9 +408,9 @@ impl Outbound {
     /// Closes the buffer, and drops its frames instead of sending them.
     fn end_at_once(&self, mut state: MutexGuard<'_, BufferState>, closing: Closing) {
         state.closing.get_or_insert(closing);
-        state.aborted = true;
+        state.is_aborted = true;
         state.bytes = 0;
-        state.shared = 0;
+        state.shared_bytes = 0;
 
         // The frames are freed after the lock is released, so that producers do not wait for that.
         let dropped = (std::mem::take(&mut state.queue), state.unanswered.take());
@@ -443,13 +442,13 @@ impl BufferState {
     /// The number of frames that count against the limits.
     fn frames(&self) -> usize {
         let unanswered = self.unanswered.as_ref().map_or(0, |events| events.frames());
-        self.queue.len() + unanswered + self.held.frames
+        self.queue.len() + unanswered + self.reserved.frames
     }
 
     /// Returns `true` if one more frame of this size is within the limits. An empty buffer takes any frame.
     fn fits(&self, limits: &OutboundLimits, bytes: usize) -> bool {
         let frames = self.frames();
-        frames == 0 || (frames < limits.frames && self.bytes + self.held.bytes + bytes <= limits.bytes)
+        frames == 0 || (frames < limits.frames && self.bytes + self.reserved.bytes + bytes <= limits.bytes)
     }
 
     /// Returns `true` if the buffer is at most a quarter full, so that a query may add a page. See `Outbound::room`.
@@ -460,7 +459,7 @@ impl BufferState {
     /// Counts a frame and queues it, unless `Unanswered` keeps it until its event's `OK`.
     fn append(&mut self, frame: Frame) {
         self.bytes += frame.len();
-        self.shared += frame.shared();
+        self.shared_bytes += frame.shared_bytes();
         self.queue.extend(match &mut self.unanswered {
             Some(events) => events.hold(frame),
             None => Some(frame),
@@ -482,9 +481,10 @@ impl BufferState {
     /// Updates the memory charge. Live events count once in the budget, however many connections keep them.
     fn charge(&mut self) {
         let frames = self.frames() * size_of::<Frame>();
-        let own = frames + self.bytes - self.shared;
+        let own = frames + self.bytes - self.shared_bytes;
         // Events that are held back are always live, so their bytes are shared.
-        self.memory.set_with_shared(own, self.shared + self.held.bytes);
+        self.memory
+            .set_with_shared(own, self.shared_bytes + self.reserved.bytes);
     }
 }
 

@@ -1,10 +1,6 @@
 //! The dispatcher's queue: commits and registrations, in the order in which they happened.
 //!
-//! The dispatcher is the thread that matches committed events against registered filters. It is the only consumer, and
-//! takes all commands at once with `drain`.
-//!
-//! A *registration* is a set of filters, such as a client's subscription. It is known by its *slot*, a small number
-//! that is reused. Its target is a *sink*, which gets accepted events, or an *observation*, which also gets removals.
+//! The dispatcher is the only consumer, and takes all commands at once with [`Queue::drain`].
 
 use std::{
     collections::VecDeque,
@@ -54,7 +50,7 @@ const BATCH_DELAY: Duration = Duration::from_millis(2);
 /// The number of waiting commands that ends that delay early.
 const BATCH_COMMANDS: usize = 32;
 
-/// The receiver of a registration's events.
+/// The receiver of a registration's events. A sink gets accepted events, and an observation also gets removals.
 pub(crate) enum Target {
     Sink(Arc<dyn Sink>),
     Observer(ObservationSender),

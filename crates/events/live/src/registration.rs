@@ -1,5 +1,4 @@
-//! The handle of filters that are registered with the dispatcher, the thread that delivers each committed event to
-//! the receivers (*sinks*) whose filters match. The dispatcher knows a registration by a number, its *slot*.
+//! The handle of filters that are registered with the dispatcher.
 
 use std::sync::Arc;
 
@@ -9,7 +8,7 @@ use crate::queue::Queue;
 /// afterwards. A sink that must not get them has to ignore them, as after [`crate::Subscription::cancel`].
 #[must_use = "dropping it ends the registration"]
 pub struct Registration {
-    /// `None` once another registration has replaced this one.
+    /// The small number by which the dispatcher knows the registration. `None` once another one has replaced it.
     slot: Option<u32>,
     queue: Arc<Queue>,
 }

@@ -1,5 +1,4 @@
-//! The callback through which the dispatcher, a thread that matches each committed event against all registered
-//! filters, delivers the matches. An *offset* is an event's position in the store's change log.
+//! The callback through which the dispatcher delivers the matches of a registration.
 
 use bytes::Bytes;
 

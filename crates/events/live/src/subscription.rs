@@ -1,15 +1,7 @@
 //! The subscription of one `REQ`. It joins stored and live events so that each arrives once (LIVE-10).
 //!
-//! *Stored* events come from the caller's query of the store. *Live* events come from the dispatcher, a thread that
-//! delivers each commit to the matching subscriptions. An *offset* is an event's position in the store's change
-//! log, and an ephemeral event has none. A *flush* makes commits durable on disk.
-//!
-//! A client can reuse the id of an open subscription. The new subscription is then the *successor* of the old one.
-//!
-//! A *frame* is one message to the client. An event's frame has a *head*, such as `["EVENT","id",`, and a *body*, the
-//! event's JSON. `Outbound` is the connection's bounded buffer of frames. A live event that is held back stays in the
-//! subscription, but reserves its space with `Outbound::hold`. Later `push_held` fills that space, or `release` frees
-//! it.
+//! A live event that is held back stays in the subscription, but reserves its space with [`Outbound::reserve`]. Later
+//! [`Outbound::push_reserved`] fills that space, or [`Outbound::release`] frees it.
 
 use std::{
     cmp::Reverse,
@@ -52,19 +44,19 @@ pub struct Subscription {
 
 struct SubscriptionState {
     phase: Phase,
-    /// True while a successor waits to take over. Meanwhile this subscription sends live events, but no stored ones.
-    replaced: bool,
+    /// True while a [successor](Subscription::replacing) waits to take over. Meanwhile this subscription sends live events,
+    /// but no stored ones.
+    is_replaced: bool,
     /// The subscription that this one replaces once it is in force.
-    replaces: Option<Arc<Subscription>>,
-    /// The function to call when this subscription is in force.
-    then: Option<InForceCallback>,
+    predecessor: Option<Arc<Subscription>>,
+    on_in_force: Option<InForceCallback>,
     /// The offsets of sent stored events that may still be dispatched.
     sent: BinaryHeap<Reverse<i64>>,
     /// Set for a subscription to changes, once it has read the log up to this offset. Live events up to it are
     /// duplicates, so `sent` is not needed.
     complete_to: Option<i64>,
     /// The last offset that was dispatched before the subscription came into force. `None` while that is unknown.
-    last: Option<i64>,
+    dispatched_before: Option<i64>,
     /// Live events up to this offset may be sent. It is `i64::MAX` if they need not wait for a flush.
     flushed_to: i64,
     /// The live events that wait for the end of the stored events or for a flush, in the order of their arrival.
@@ -98,12 +90,12 @@ impl Subscription {
             outbound,
             state: Mutex::new(SubscriptionState {
                 phase: Phase::Stored,
-                replaced: false,
-                replaces: None,
-                then: None,
+                is_replaced: false,
+                predecessor: None,
+                on_in_force: None,
                 sent: BinaryHeap::new(),
                 complete_to: None,
-                last: None,
+                dispatched_before: None,
                 flushed_to: i64::MAX,
                 held: Vec::new(),
             }),
@@ -146,15 +138,15 @@ impl Subscription {
         &self.outbound
     }
 
-    /// Makes this the successor of `first`, an earlier subscription with the same id.
+    /// Makes this the successor of `predecessor`, an earlier subscription with the same id.
     ///
-    /// The stored part of `first` ends now, without an `EOSE`. Its live events go on until everything that
+    /// The stored part of `predecessor` ends now, without an `EOSE`. Its live events go on until everything that
     /// was committed before the successor's registration is dispatched. Then it ends, and the successor is
     /// [in force](Self::when_in_force) and may begin its query. Cancelling the successor cancels both.
     #[must_use]
-    pub fn replacing(self, first: Arc<Self>) -> Self {
-        first.lock().replaced = true;
-        self.lock().replaces = Some(first);
+    pub fn replacing(self, predecessor: Arc<Self>) -> Self {
+        predecessor.lock().is_replaced = true;
+        self.lock().predecessor = Some(predecessor);
         self
     }
 
@@ -162,7 +154,7 @@ impl Subscription {
     /// thread, where it must not block.
     #[must_use]
     pub fn when_in_force(self, then: impl FnOnce() + Send + 'static) -> Self {
-        self.lock().then = Some(Box::new(then));
+        self.lock().on_in_force = Some(Box::new(then));
         self
     }
 
@@ -176,17 +168,25 @@ impl Subscription {
     /// `false` if the query should end, because the subscription has ended.
     pub fn stored(&self, events: impl IntoIterator<Item = (i64, Bytes)>) -> bool {
         let mut state = self.lock();
-        if state.phase != Phase::Stored || state.replaced {
+        if state.phase != Phase::Stored || state.is_replaced {
             return false;
         }
 
-        let SubscriptionState { sent, last, .. } = &mut *state;
+        let SubscriptionState {
+            sent,
+            dispatched_before,
+            ..
+        } = &mut *state;
         let pushed = self.outbound.push_all(events.into_iter().map(|(offset, body)| {
-            // An event up to `last` was dispatched before the registration, so it cannot come again as a live one.
-            if last.is_none_or(|last| offset > last) {
+            // An event that was dispatched before the registration cannot come again as a live one.
+            if dispatched_before.is_none_or(|last| offset > last) {
                 sent.push(Reverse(offset));
             }
-            self.frame(Some(offset), body, false)
+            Frame::Event {
+                head: self.head_at(Some(offset)),
+                body,
+                live: false,
+            }
         }));
         if !pushed {
             self.end(&mut state);
@@ -197,18 +197,18 @@ impl Subscription {
     /// Ends the stored part: sends `EOSE` with the hint `completeness`, then the live events that were held back. Later
     /// ones are sent as they come. Returns `false` if the subscription has ended or was replaced.
     pub fn stored_done(&self, completeness: Option<Completeness>) -> bool {
-        self.done(&RelayMessage::Eose(&self.id, completeness), None)
+        self.end_stored(&RelayMessage::Eose(&self.id, completeness), None)
     }
 
     /// Like [`stored_done`](Self::stored_done), but tells the client that more may match after an `AUTH`.
     pub fn stored_done_before_auth(&self, completeness: Option<Completeness>) -> bool {
-        self.done(&RelayMessage::EoseBeforeAuth(&self.id, completeness), None)
+        self.end_stored(&RelayMessage::EoseBeforeAuth(&self.id, completeness), None)
     }
 
     /// Ends the stored part of a successor whose client has its `EOSE` already.
     pub fn stored_done_without_eose(&self) {
         let mut state = self.lock();
-        if state.phase == Phase::Stored && !state.replaced {
+        if state.phase == Phase::Stored && !state.is_replaced {
             state.phase = Phase::Live;
             self.send_held(&mut state);
         }
@@ -216,14 +216,14 @@ impl Subscription {
 
     /// Ends the stored part of a subscription to changes, which has read the log up to this offset.
     pub fn changes_done(&self, end: i64) -> bool {
-        self.done(&RelayMessage::ChangesEnd(&self.id, end), Some(end))
+        self.end_stored(&RelayMessage::ChangesEnd(&self.id, end), Some(end))
     }
 
     /// Sends the message that ends the stored events, and switches to live events. Returns `false` if the
     /// subscription has ended or was replaced.
-    fn done(&self, message: &RelayMessage<'_>, complete_to: Option<i64>) -> bool {
+    fn end_stored(&self, message: &RelayMessage<'_>, complete_to: Option<i64>) -> bool {
         let mut state = self.lock();
-        if state.phase != Phase::Stored || state.replaced {
+        if state.phase != Phase::Stored || state.is_replaced {
             return false;
         }
         if !self.outbound.push(Frame::Text(message.to_json())) {
@@ -246,19 +246,18 @@ impl Subscription {
 
     /// Sends the held events up to `flushed_to`, except those that the query has already sent.
     fn send_held(&self, state: &mut SubscriptionState) {
-        // Take the events up to `flushed_to` out of `state.held`. The later ones stay there.
         let flushed = state
             .held
             .partition_point(|held| held.offset <= Some(state.flushed_to));
         let later = state.held.split_off(flushed);
         let held = std::mem::replace(&mut state.held, later);
 
-        // Free the space that the duplicates have reserved, and send the other events.
         let (duplicates, held): (Vec<_>, Vec<_>) =
             held.into_iter().partition(|held| state.was_sent(held.offset));
         let (frames, bytes) = measure(duplicates.into_iter().map(|held| held.frame));
         self.outbound.release(frames, bytes);
-        self.outbound.push_held(held.into_iter().map(|held| held.frame));
+        self.outbound
+            .push_reserved(held.into_iter().map(|held| held.frame));
     }
 
     /// Ends the subscription. After this returns, only frames that are queued already are sent.
@@ -270,7 +269,7 @@ impl Subscription {
     /// connection ended.
     pub fn is_cancelled(&self) -> bool {
         let state = self.lock();
-        state.replaced || state.phase == Phase::Cancelled
+        state.is_replaced || state.phase == Phase::Cancelled
     }
 
     /// Ends this subscription, and the predecessors that it has yet to replace.
@@ -278,11 +277,11 @@ impl Subscription {
         self.end_alone(state);
 
         // Predecessors form a chain if a client replaces subscriptions faster than the dispatcher works.
-        let mut waiting = state.replaces.take();
-        while let Some(first) = waiting {
-            let mut state = first.lock();
-            first.end_alone(&mut state);
-            waiting = state.replaces.take();
+        let mut waiting = state.predecessor.take();
+        while let Some(predecessor) = waiting {
+            let mut state = predecessor.lock();
+            predecessor.end_alone(&mut state);
+            waiting = state.predecessor.take();
         }
     }
 
@@ -293,14 +292,12 @@ impl Subscription {
         self.outbound.release(frames, bytes);
     }
 
-    /// Builds an event's frame. `live` says that the body is shared with other connections, and is already counted
-    /// in the memory budget.
-    fn frame(&self, offset: Option<i64>, body: Bytes, live: bool) -> Frame {
-        let head = match offset.filter(|_| self.has_offsets) {
+    /// Returns the head of the frame for the event at this offset.
+    fn head_at(&self, offset: Option<i64>) -> Arc<str> {
+        match offset.filter(|_| self.has_offsets) {
             None => Arc::clone(&self.head),
             Some(offset) => format!("{}{offset},", self.head).into(),
-        };
-        Frame::Event { head, body, live }
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, SubscriptionState> {
@@ -333,25 +330,24 @@ impl SubscriptionState {
     }
 }
 
-// The dispatcher calls these methods: `in_force` when it has handled the registration, and `deliver` for each event.
 impl Sink for Subscription {
     fn in_force(&self, last: Option<i64>) {
-        let (replaces, then) = {
+        let (predecessor, on_in_force) = {
             let mut state = self.lock();
-            state.last = last;
+            state.dispatched_before = last;
             // The events up to `last` will not be delivered to this subscription, so they cannot become duplicates.
             if let Some(last) = last {
                 state.sent.retain(|sent| sent.0 > last);
                 state.sent.shrink_to_fit();
             }
-            (state.replaces.take(), state.then.take())
+            (state.predecessor.take(), state.on_in_force.take())
         };
 
-        if let Some(first) = replaces {
-            first.yield_to_successor();
+        if let Some(predecessor) = predecessor {
+            predecessor.yield_to_successor();
         }
-        if let Some(then) = then {
-            then();
+        if let Some(on_in_force) = on_in_force {
+            on_in_force();
         }
     }
 
@@ -366,13 +362,17 @@ impl Sink for Subscription {
             return;
         }
 
-        let frame = self.frame(offset, event.clone(), true);
+        let frame = Frame::Event {
+            head: self.head_at(offset),
+            body: event.clone(),
+            live: true,
+        };
         // Send the event at once, or reserve space and hold it back. Both fail if the connection's buffer is closed
         // or full.
         let taken = if state.phase == Phase::Live && self.unflushed.is_none() {
             self.outbound.push(frame)
         } else {
-            let is_reserved = self.outbound.hold(frame.len());
+            let is_reserved = self.outbound.reserve(frame.len());
             if is_reserved {
                 state.held.push(HeldEvent { offset, frame });
                 if let Some((unflushed, offset)) = self.unflushed.as_ref().zip(offset) {

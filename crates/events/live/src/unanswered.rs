@@ -1,12 +1,11 @@
 //! The events that a client has published and whose `OK` is not queued yet (LIVE-18).
 //!
 //! A client must get the `OK` for its own event before any of its subscriptions delivers that event. So the
-//! connection *announces* the event before it is stored. Each outgoing frame that carries it is then kept in this
-//! structure until the `OK`, its *answer*, is queued.
+//! connection announces the event before it is stored. Each outgoing frame that carries it is then kept in this
+//! structure until the `OK`, its answer, is queued.
 //!
-//! A *head* is the text before the event in a frame, such as `["EVENT","id",`, and so identifies the subscription.
-//! The frames of a subscription to changes also have the event's offset in their heads, so `wait` searches by
-//! prefix.
+//! A frame's [head](Frame::head) identifies its subscription. The frames of a subscription to changes also have the
+//! event's offset in their heads, so [`Unanswered::wait`] searches by prefix.
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 

@@ -2,9 +2,6 @@
 //!
 //! The index must have exactly the searchable events that the store had at the position of its last commit. The
 //! store may change during the check, so later changes are ignored.
-//!
-//! The index is a tantivy index that follows the store's change log. Each commit records its *position* in that log: an
-//! offset, and an *epoch* that identifies the log.
 
 use std::{collections::HashSet, path::Path, sync::Arc};
 
@@ -27,7 +24,7 @@ const AT_ONCE: usize = 2_000;
 
 /// The usual remedy, which is appended to a finding.
 const REINDEX: &str = "; stop the relay and run `esker reindex`";
-/// The remedy for indexed events that are not stored. They may have been *set aside*: moved out of the store as
+/// The remedy for indexed events that are not stored. They may have been set aside: moved out of the store as
 /// damaged, without a removal in the change log. The index is right again once they are back.
 const MERGE_OR_REINDEX: &str = "; searches skip them. If they were set aside as damaged, bring them back with \
     `esker restore --merge`; otherwise stop the relay and run `esker reindex`";
@@ -96,7 +93,7 @@ async fn compare(
 ) -> Result<Vec<(String, &'static str)>, Error> {
     let end = store.log().end().await?;
     let newest = index.clone();
-    let (searcher, state) = blocking(move || newest.newest()).await?;
+    let (searcher, state) = blocking(move || newest.last_commit()).await?;
 
     // An index without a commit, or in the middle of a rebuild, has nothing to compare.
     let Some(CommitState {

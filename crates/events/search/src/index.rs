@@ -131,7 +131,7 @@ impl EventIndex {
     }
 
     /// The newest commit, for searches, with its state. Another process may have made it.
-    pub(crate) fn newest(&self) -> Result<(Searcher, Option<CommitState>), Error> {
+    pub(crate) fn last_commit(&self) -> Result<(Searcher, Option<CommitState>), Error> {
         loop {
             let state = self.state()?;
             self.reader.reload().map_err(failed)?;

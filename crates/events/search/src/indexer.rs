@@ -1,15 +1,11 @@
 //! The two tasks that keep the search index up to date from the change log.
 //!
-//! The index has two parts, and a [`Snapshot`] combines them for a search:
+//! - The folder is normally on disk, but keeps this name if it is in memory. Its commits are slow, so the task
+//!   [`Indexer::keep_folder`] makes them in the background, and lags behind the store.
+//! - When somebody searches, the task [`Indexer::keep_newest`] indexes the changes that the folder lacks in memory.
 //!
-//! - The *folder* is the main index. It is normally on disk, but keeps this name if it is in memory. Its commits are
-//!   slow, so the task `keep_folder` makes them in the background, and lags behind the store.
-//! - The *newest events* are the changes that the folder lacks. When somebody searches, the task `keep_newest` indexes
-//!   them in memory.
-//!
-//! Several processes may share the folder, and only the one that holds its write lock has a `Writer`. Each commit of an
-//! index stores a *state*, which has the position in the log that the index has reached (`at`). A position is an
-//! offset, and an *epoch* that identifies the log. A `LogTail` reads the log page by page.
+//! A [`Snapshot`] combines both parts for a search. Several processes may share the folder, and only the one that holds
+//! its write lock has a [`Writer`].
 
 use std::{
     convert::Infallible,
@@ -33,13 +29,13 @@ use crate::{
 };
 
 /// The time between two commits of the folder. Each takes some 40 ms and flushes several files.
-const PAUSE: Duration = Duration::from_secs(1);
+const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The delay before retrying after a failure, or asking again for the right to write the folder.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The time between two checks of the folder, while a search waits for the folder to catch up.
-const POLL: Duration = Duration::from_millis(20);
+const CATCH_UP_POLL: Duration = Duration::from_millis(20);
 
 /// The time after which an idle index in `Client` mode looks for the commits of other processes.
 const IDLE_POLL: Duration = Duration::from_secs(30);
@@ -97,14 +93,13 @@ pub(crate) struct Indexer {
     /// The folder's directory. `None` if the index is in memory.
     path: Option<PathBuf>,
     folder: RwLock<EventIndex>,
-    /// Wakes `keep_folder`: when a search finds the folder behind the log or damaged, and after inserts in `Client`
-    /// mode.
-    pub(crate) news: Notify,
+    /// Notified when a search finds the folder behind the log or damaged, and after inserts in `Client` mode.
+    pub(crate) wake_folder: Notify,
     mode: IndexerMode,
-    /// Wakes `keep_newest`, when a search needs a newer snapshot.
-    pub(crate) wanted: Notify,
+    /// Notified when a search needs a newer snapshot.
+    pub(crate) wake_newest: Notify,
     /// The latest snapshot, on which searches wait. `None` before the first, and after the folder was reopened.
-    pub(crate) newest: watch::Sender<Option<Arc<Snapshot>>>,
+    pub(crate) snapshot: watch::Sender<Option<Arc<Snapshot>>>,
 }
 
 /// The newest events, in memory.
@@ -160,10 +155,10 @@ impl Indexer {
             store,
             path,
             folder: RwLock::new(folder),
-            news: Notify::new(),
+            wake_folder: Notify::new(),
             mode,
-            wanted: Notify::new(),
-            newest: watch::Sender::new(None),
+            wake_newest: Notify::new(),
+            snapshot: watch::Sender::new(None),
         };
         Ok((Arc::new(indexer), writer))
     }
@@ -189,7 +184,7 @@ impl Indexer {
                 if self.mode == IndexerMode::Client {
                     self.idle().await;
                 }
-                sleep(RETRY).await;
+                sleep(RETRY_DELAY).await;
             };
             if self.while_open(retry).await.is_err() {
                 return;
@@ -204,7 +199,7 @@ impl Indexer {
 
     /// Waits until an index in `Client` mode may have work.
     async fn idle(&self) {
-        let _ = timeout(IDLE_POLL, self.news.notified()).await;
+        let _ = timeout(IDLE_POLL, self.wake_folder.notified()).await;
     }
 
     /// Waits for a future, and fails if the store is closed first.
@@ -226,7 +221,7 @@ impl Indexer {
         if writer.is_some() || self.folder().state().is_err() {
             *self.folder.write().unwrap_or_else(PoisonError::into_inner) = folder;
             // The last snapshot may refer to damaged files.
-            self.newest.send_replace(None);
+            self.snapshot.send_replace(None);
         }
         Ok(writer)
     }
@@ -242,13 +237,13 @@ impl Indexer {
             match self.mode {
                 IndexerMode::Server => tokio::select! {
                     () = tail.wait() => {}
-                    () = self.news.notified() => {}
+                    () = self.wake_folder.notified() => {}
                 },
                 IndexerMode::Client if writer.at() == before => self.while_open(self.idle()).await?,
                 // The log has advanced, and another process may still be writing, so read again after the pause.
                 IndexerMode::Client => {}
             }
-            self.while_open(sleep(PAUSE)).await?;
+            self.while_open(sleep(COMMIT_INTERVAL)).await?;
 
             // Only this writer commits, so any other state means that the folder's files were replaced.
             if self.folder().state()? != writer.committed() {
@@ -260,19 +255,19 @@ impl Indexer {
     /// Reads the newest events when they are wanted, until the store is closed.
     pub(crate) async fn keep_newest(self: Arc<Self>) {
         let mut newest = None;
-        while self.while_open(self.wanted.notified()).await.is_ok() {
+        while self.while_open(self.wake_newest.notified()).await.is_ok() {
             match self.read_newest(newest.take()).await {
                 Ok((kept, snapshot)) => {
                     newest = Some(kept);
-                    self.newest.send_replace(Some(Arc::new(snapshot)));
+                    self.snapshot.send_replace(Some(Arc::new(snapshot)));
                 }
                 Err(Error::Closed) => return,
                 Err(error) => {
                     tracing::warn!(%error, "the search index could not be read; retrying");
-                    // The folder's files may be lost, so wake the task that rebuilds it.
-                    self.news.notify_one();
-                    sleep(RETRY).await;
-                    self.wanted.notify_one();
+                    // The folder's files may be lost, and must then be rebuilt.
+                    self.wake_folder.notify_one();
+                    sleep(RETRY_DELAY).await;
+                    self.wake_newest.notify_one();
                 }
             }
         }
@@ -286,8 +281,7 @@ impl Indexer {
         let mut has_waited = false;
         loop {
             let folder = self.folder();
-            // `EventIndex::newest` returns a searcher for the index's latest commit, and the state of that commit.
-            let (searcher, state) = blocking(move || folder.newest()).await?;
+            let (searcher, state) = blocking(move || folder.last_commit()).await?;
             let end = self.store.log().end().await?;
 
             let is_near = |at: &LogPosition| {
@@ -295,15 +289,15 @@ impl Indexer {
             };
             if let Some(at) = state.map(|state| state.at).filter(is_near) {
                 let kept = newest.take().filter(|newest| newest.after == at);
-                let mut following = match kept {
+                let mut in_memory_part = match kept {
                     Some(newest) => newest,
                     None => NewestEvents::after(at)?,
                 };
 
                 // False if the log cannot continue at the folder's position, so that the folder must be rebuilt first.
                 let is_complete = loop {
-                    let (writer, step) = following.writer.read(&mut tail(&*self.store)).await?;
-                    following.writer = writer;
+                    let (writer, step) = in_memory_part.writer.read(&mut tail(&*self.store)).await?;
+                    in_memory_part.writer = writer;
                     match step {
                         LogRead::More => {}
                         LogRead::End => break true,
@@ -312,27 +306,26 @@ impl Indexer {
                 };
 
                 if is_complete {
-                    // The folder is behind, so let `keep_folder` catch up.
                     if end.offset() > at.offset() {
-                        self.news.notify_one();
+                        self.wake_folder.notify_one();
                     }
-                    following.writer = following.writer.commit().await?;
-                    let index = following.index.clone();
-                    let (in_memory, _) = blocking(move || index.newest()).await?;
+                    in_memory_part.writer = in_memory_part.writer.commit().await?;
+                    let index = in_memory_part.index.clone();
+                    let (in_memory, _) = blocking(move || index.last_commit()).await?;
                     let snapshot = Snapshot {
-                        at: following.writer.at().unwrap_or(at),
+                        at: in_memory_part.writer.at().unwrap_or(at),
                         searchers: [searcher, in_memory],
                     };
-                    return Ok((following, snapshot));
+                    return Ok((in_memory_part, snapshot));
                 }
             }
 
-            // The folder is too far behind, or must be rebuilt. Wake `keep_folder`, and check again.
+            // The folder is too far behind, or must be rebuilt.
             if !std::mem::replace(&mut has_waited, true) {
                 tracing::info!("searches wait until the search index is complete");
             }
-            self.news.notify_one();
-            sleep(POLL).await;
+            self.wake_folder.notify_one();
+            sleep(CATCH_UP_POLL).await;
         }
     }
 }

@@ -1,6 +1,4 @@
 //! Chooses the segments to merge. A merge takes memory for each of its documents, so segments stop growing (STORE-S08).
-//!
-//! Each commit to the tantivy search index adds a segment, and merges combine small segments into larger ones.
 
 use tantivy::{
     SegmentMeta,

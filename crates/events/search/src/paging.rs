@@ -6,11 +6,7 @@
 //! The index only proposes candidates. Each is read from the store with the filter's other conditions, so a
 //! stale index never returns a removed event.
 //!
-//! A `Rank` is an event's sort key in the result, and smaller ranks come first. An *offset* is a position in the
-//! store's change log. The index has two *halves*: the public events, and the events of rooms (NIP-29 groups).
-//!
-//! The *index* is the full-text index, and the *store* is the event store. Between pages, the cursor keeps each
-//! source's position but no events.
+//! Between pages, the cursor keeps each source's position but no events.
 
 use std::{
     collections::{HashMap, HashSet, VecDeque},
@@ -32,13 +28,13 @@ use crate::{
     blocking, failed,
     indexer::Snapshot,
     query::IndexQuery,
-    ranking::{Rank, first},
+    ranking::{Rank, best_matches},
     schema::Fields,
 };
 
-/// The initial and the maximum number of candidates to fetch from the index at once. The number doubles with each
-/// fetch.
-const CANDIDATES: [usize; 2] = [512, 1 << 16];
+/// The number of candidates that the first fetch takes from the index. It doubles with each fetch.
+const FIRST_FETCH_SIZE: usize = 512;
+const MAX_FETCH_SIZE: usize = 1 << 16;
 
 /// The most candidates that are read from the store at once.
 const READ_AT_ONCE: usize = 512;
@@ -51,8 +47,7 @@ pub(crate) struct SearchCursor {
     sources: Vec<HitSource>,
     /// The ids returned so far. They are kept only if an event can occur twice with different ranks.
     returned: Option<HashSet<EventId>>,
-    /// The rank of the last returned event.
-    last: Option<Rank>,
+    last_returned: Option<Rank>,
 }
 
 /// One sorted source: the events of one filter with a search, or of all filters without one.
@@ -89,10 +84,10 @@ struct IndexSource {
     remaining: u64,
     /// The candidates of the last fetch from the index, in order.
     candidates: Arc<[Rank]>,
-    /// The number of `candidates` that were read from the store.
-    read: usize,
-    /// The number of candidates to fetch next, or `None` if the index has no more.
-    next: Option<usize>,
+    /// The index in `candidates` of the first one that was not read from the store.
+    next_candidate: usize,
+    /// `None` if the index has no more candidates.
+    next_fetch_size: Option<usize>,
 }
 
 /// A stored event that matches.
@@ -124,9 +119,10 @@ impl SearchCursor {
             };
 
             // The index query gets a filter for each half that the reader may see. That of the rooms' half is narrowed
-            // to the reader's rooms. The closure tells whether the index has any events of rooms.
+            // to the reader's rooms.
             let reach = reach(filter);
-            let halves = reach.halves(|| snapshot.has_term(&fields.of_rooms()))?.iter();
+            let has_events_of_rooms = || snapshot.has_term(&fields.of_rooms());
+            let halves = reach.halves(has_events_of_rooms)?.iter();
             let halves: Vec<_> = halves
                 .map(|&half| {
                     (
@@ -146,8 +142,8 @@ impl SearchCursor {
                 },
                 remaining: filter.limit.unwrap_or(u64::MAX),
                 candidates: Arc::default(),
-                read: 0,
-                next: Some(CANDIDATES[0]),
+                next_candidate: 0,
+                next_fetch_size: Some(FIRST_FETCH_SIZE),
             })));
         }
 
@@ -169,7 +165,7 @@ impl SearchCursor {
             // halves.
             returned: (by_relevance && (sources.len() > 1 || has_both_halves)).then(HashSet::new),
             sources,
-            last: None,
+            last_returned: None,
         })
     }
 
@@ -205,7 +201,7 @@ impl SearchCursor {
                     }
                     *has_read = true;
                     source
-                        .read(store, &self.snapshot, self.last, of_source, as_of)
+                        .refill(store, &self.snapshot, self.last_returned, of_source, as_of)
                         .await?;
                 }
             }
@@ -226,7 +222,7 @@ impl SearchCursor {
         };
 
         for source in &mut self.sources {
-            source.put_back(self.last);
+            source.put_back(self.last_returned);
         }
         let next = has_more.then(|| Query {
             cursor: Some(Cursor::new(self)),
@@ -254,7 +250,7 @@ impl SearchCursor {
     /// Records a hit, and returns `false` if its event was returned before.
     fn is_new(&mut self, found: &Hit) -> bool {
         // Copies of an event with the same rank follow each other. `returned` catches those with different ranks.
-        let is_last = self.last.replace(found.rank) == Some(found.rank);
+        let is_last = self.last_returned.replace(found.rank) == Some(found.rank);
         let returned = self.returned.as_mut();
         !is_last && returned.is_none_or(|returned| returned.insert(found.rank.position.id))
     }
@@ -277,13 +273,12 @@ impl HitSource {
         self.ready.is_empty() && !has_ended
     }
 
-    /// Adds the source's next events to `ready`. `last` is the rank of the last returned event. A read may find nothing
-    /// although the source has not ended.
-    async fn read(
+    /// Adds the source's next events to `ready`. It may find nothing although the source has not ended.
+    async fn refill(
         &mut self,
         store: &dyn EventStore,
         snapshot: &Arc<Snapshot>,
-        last: Option<Rank>,
+        last_returned: Option<Rank>,
         limits: PageLimits,
         as_of: i64,
     ) -> Result<(), Error> {
@@ -308,27 +303,30 @@ impl HitSource {
                 });
 
                 // A repeated query also yields events that an earlier page has returned.
-                self.ready.extend(found.filter(|found| Some(found.rank) > last));
+                self.ready
+                    .extend(found.filter(|found| Some(found.rank) > last_returned));
             }
             HitOrigin::Index(searched) => {
-                if searched.read == searched.candidates.len() {
+                if searched.next_candidate == searched.candidates.len() {
                     searched.fetch_candidates(snapshot).await?;
                 }
-                self.ready.extend(searched.read(store, limits, as_of).await?);
+                self.ready.extend(searched.read_hits(store, limits, as_of).await?);
             }
         }
         Ok(())
     }
 
     /// Rewinds over the unreturned events. The next page reads them again, as they may be removed by then.
-    fn put_back(&mut self, last: Option<Rank>) {
+    fn put_back(&mut self, last_returned: Option<Rank>) {
         let left = std::mem::take(&mut self.ready).len();
         match &mut self.origin {
             _ if left == 0 => {}
             HitOrigin::Store(plain) => plain.next = plain.last.take(),
             HitOrigin::Index(searched) => {
                 // Resume after the last returned event, and give the unreturned events back to the filter's limit.
-                searched.read = searched.candidates.partition_point(|rank| Some(*rank) <= last);
+                searched.next_candidate = searched
+                    .candidates
+                    .partition_point(|rank| Some(*rank) <= last_returned);
                 searched.remaining += left as u64;
             }
         }
@@ -337,12 +335,14 @@ impl HitSource {
 
 impl IndexSource {
     fn has_ended(&self) -> bool {
-        self.remaining == 0 || self.read == self.candidates.len() && self.next.is_none()
+        self.remaining == 0 || self.next_candidate == self.candidates.len() && self.next_fetch_size.is_none()
     }
 
     /// Asks the index for the next candidates.
     async fn fetch_candidates(&mut self, snapshot: &Arc<Snapshot>) -> Result<(), Error> {
-        let Some(count) = self.next else { return Ok(()) };
+        let Some(count) = self.next_fetch_size else {
+            return Ok(());
+        };
         // Fetch a few spare candidates, because some may be gone from the store.
         let needed = usize::try_from(self.remaining)
             .unwrap_or(usize::MAX)
@@ -352,20 +352,20 @@ impl IndexSource {
         let snapshot = Arc::clone(snapshot);
         let query = Arc::clone(&self.query);
         let after = self.candidates.last().copied();
-        let found = blocking(move || first(&snapshot.searchers, &query, after, count).map_err(failed));
+        let found = blocking(move || best_matches(&snapshot.searchers, &query, after, count).map_err(failed));
         let mut found = found.await?;
 
         // The index returns fewer than `count` candidates only at the end of its matches.
-        self.next = (found.len() == count).then(|| (count * 2).min(CANDIDATES[1]));
+        self.next_fetch_size = (found.len() == count).then(|| (count * 2).min(MAX_FETCH_SIZE));
         // An event that was removed and stored again may be indexed both on disk and in memory.
         found.dedup();
         self.candidates = found.into();
-        self.read = 0;
+        self.next_candidate = 0;
         Ok(())
     }
 
     /// Reads the next candidates from the store, and returns those that match.
-    async fn read(
+    async fn read_hits(
         &mut self,
         store: &dyn EventStore,
         limits: PageLimits,
@@ -373,15 +373,15 @@ impl IndexSource {
     ) -> Result<Vec<Hit>, Error> {
         let mut count = limits.events.min(READ_AT_ONCE);
         let (candidates, mut stored) = loop {
-            let rest = &self.candidates[self.read..];
+            let rest = &self.candidates[self.next_candidate..];
             let candidates = &rest[..rest.len().min(count)];
-            match self.stored(store, candidates, limits, as_of).await? {
+            match self.look_up(store, candidates, limits, as_of).await? {
                 Some(stored) => break (candidates.to_vec(), stored),
                 // These events exceed a page's bytes, so try half as many.
                 None => count = candidates.len().div_ceil(2),
             }
         };
-        self.read += candidates.len();
+        self.next_candidate += candidates.len();
 
         let found = candidates.into_iter().filter_map(|rank| {
             let (offset, json) = stored.remove(&rank.position.id)?;
@@ -396,7 +396,7 @@ impl IndexSource {
 
     /// Reads the candidates that are still stored and match the filter, and returns the offset and JSON of each.
     /// Returns `None` if several together exceed a page's bytes.
-    async fn stored(
+    async fn look_up(
         &self,
         store: &dyn EventStore,
         candidates: &[Rank],

@@ -4,10 +4,7 @@
 //! prefix matches very many words. To bound the memory, their posting lists are read one after the other, and
 //! word positions are loaded for one slice of documents at a time.
 //!
-//! `^` anchors a phrase at the start of the text, and `NEAR` matches phrases within a distance of each other. A
-//! *document* is an indexed event, and a *segment* is a part of the index that numbers its documents from 0. A *term*
-//! is a word as the index stores it. A *posting list* has the documents that contain one word, with the word's
-//! positions in each.
+//! `^` anchors a phrase at the start of the text, and `NEAR` matches phrases within a distance of each other.
 
 use std::{io, iter::zip, ops::Range};
 
@@ -84,8 +81,8 @@ impl PatternQuery {
             }
 
             // The last word was read only in the documents that have all other words.
-            for of_document in found[found.len() - 1].chunk_by(|one, next| one.0 == next.0) {
-                let document = of_document[0].0;
+            for of_document in found[found.len() - 1].chunk_by(|one, next| one.document == next.document) {
+                let document = of_document[0].document;
 
                 // Returns a word's positions in this document.
                 let positions = |word: &Word| {
@@ -93,7 +90,7 @@ impl PatternQuery {
                     of_word.map_or_default(|(_, positions)| {
                         within(positions, document)
                             .iter()
-                            .map(|(_, position)| *position)
+                            .map(|occurrence| occurrence.position)
                             .collect()
                     })
                 };
@@ -104,13 +101,19 @@ impl PatternQuery {
     }
 }
 
-/// The occurrences of a word, each a document and a position in it, in ascending order.
-type WordPositions = Vec<(DocId, u32)>;
+/// The occurrences of a word, in ascending order.
+type WordPositions = Vec<Occurrence>;
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Occurrence {
+    document: DocId,
+    position: u32,
+}
 
 /// The occurrences in one document.
-fn within(positions: &WordPositions, document: DocId) -> &[(DocId, u32)] {
-    let rest = &positions[positions.partition_point(|(other, _)| *other < document)..];
-    &rest[..rest.iter().take_while(|(other, _)| *other == document).count()]
+fn within(positions: &WordPositions, document: DocId) -> &[Occurrence] {
+    let rest = &positions[positions.partition_point(|other| other.document < document)..];
+    &rest[..rest.iter().take_while(|other| other.document == document).count()]
 }
 
 /// The posting lists of the words that a term stands for, each with its first unread document.
@@ -148,7 +151,10 @@ impl PostingLists {
             while *next < documents.end {
                 if before.is_none_or(|before| !within(before, *next).is_empty()) {
                     list.positions(&mut positions);
-                    found.extend(positions.iter().map(|position| (*next, *position)));
+                    found.extend(positions.iter().map(|&position| Occurrence {
+                        document: *next,
+                        position,
+                    }));
                 }
                 *next = list.advance();
             }
@@ -199,24 +205,30 @@ impl Query for PatternQuery {
             // The scores are not used, so any statistics will do.
             EnableScoring::Disabled { .. } => Bm25Weight::for_one_term(1, 1, 1.0),
         };
-        Ok(Box::new(PatternWeight(self.clone(), relevance)))
+        Ok(Box::new(PatternWeight {
+            query: self.clone(),
+            relevance,
+        }))
     }
 }
 
 /// A pattern with the statistics that score it.
-struct PatternWeight(PatternQuery, Bm25Weight);
+struct PatternWeight {
+    query: PatternQuery,
+    relevance: Bm25Weight,
+}
 
 impl Weight for PatternWeight {
     fn scorer(&self, segment: &SegmentReader, boost: Score) -> tantivy::Result<Box<dyn Scorer>> {
-        let field = self.0.words[0].1.field();
+        let field = self.query.words[0].1.field();
         let mut counts = vec![0; segment.max_doc() as usize];
-        self.0.count(&*segment.inverted_index(field)?, &mut counts)?;
+        self.query.count(&*segment.inverted_index(field)?, &mut counts)?;
 
         let mut found = PatternScorer {
             counts,
             document: 0,
             lengths: segment.get_fieldnorms_reader(field)?,
-            relevance: self.1.boost_by(boost),
+            relevance: self.relevance.boost_by(boost),
         };
         found.seek(0);
         Ok(Box::new(found))

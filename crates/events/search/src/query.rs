@@ -1,11 +1,7 @@
 //! Translates a filter with a search into tantivy queries.
 //!
-//! The index has two *halves*: the public events, and the events of rooms (NIP-29 groups), whose words are indexed with
-//! the prefix `OF_ROOM`. `Half::Whole` means that the index has no events of rooms. A profile's *names* are indexed
-//! once more in a field of their own, so that a match of the name can rank first.
-//!
-//! A search is an `Expression`: a tree of `All`, `Any` and `Not`, whose leaves are words or phrases. A search that
-//! matches the empty text (`Words::default()`) requires no word, and only excludes some.
+//! The index has the same [halves](Half) as a store's: the words of the events of rooms are indexed with the prefix
+//! [`OF_ROOM`]. A search that matches the empty text (`Words::default()`) requires no word, and only excludes some.
 
 use std::ops::Bound;
 

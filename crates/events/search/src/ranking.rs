@@ -1,10 +1,7 @@
 //! The order of results (STORE-S02): those whose name matches, then the most relevant, then the newest, then
 //! the lowest id.
 //!
-//! The *name* is that of a profile, and relevance is tantivy's BM25 score. The index has two parts, one on disk and one
-//! in memory for the newest events, each with its own `Searcher`.
-//!
-//! An `IndexQuery` has two tantivy queries: `all` finds every match, and `named` finds those whose name matches too.
+//! The name is that of a profile, and relevance is tantivy's BM25 score. Each part of the index has its own [`Searcher`].
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
@@ -65,7 +62,7 @@ impl Relevance {
 
 /// Returns a page of results: the best `count` matches that rank after `after`, which is the last rank of the previous
 /// page. A shorter page is the last one.
-pub(crate) fn first(
+pub(crate) fn best_matches(
     searchers: &[Searcher],
     query: &IndexQuery,
     after: Option<Rank>,

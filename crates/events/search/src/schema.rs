@@ -1,8 +1,5 @@
 //! The schema of the tantivy search index. Each searchable event is one document, with its words and with fields for
 //! the other conditions of a filter: id, author, kind, tags and time. Authors and tags are indexed as 64-bit numbers.
-//!
-//! An event's *audience* is the room (NIP-29 group) to which it belongs. Events without one are *public*. An event's
-//! `Position` is its time and id, by which results are ordered.
 
 use esker_events_api::{
     Position, audience,

@@ -1,11 +1,7 @@
-//! `SearchStore`, which adds full-text search (NIP-50) to an event store.
+//! [`SearchStore`], which adds full-text search (NIP-50) to an event store.
 //!
-//! Background tasks build the index from the store's change log. A search waits until the index has reached the log's
-//! end, takes candidates from it, and reads them from the wrapped store. A `Guard` hides events from one reader, and
-//! its `Reach` says whether a filter covers public events, and which rooms (NIP-29 groups).
-//!
-//! The index has two parts. The *folder* is the main index, normally on disk, and lags behind the store. The newer
-//! events are indexed in memory when a search needs them. A `Snapshot` combines both parts at one position of the log.
+//! The [`Indexer`] builds the index from the store's change log. A search waits until the index has reached the log's
+//! end, takes candidates from it, and reads them from the wrapped store.
 
 use std::{
     fmt, mem,
@@ -44,8 +40,6 @@ pub struct SearchStore {
     folder: Option<PathBuf>,
     /// The limit for a search's working time, and also for its wait until the index has caught up.
     budget: Duration,
-    /// `Server` for a relay, whose index observes the store. `Client` for an app, whose index is woken by inserts and
-    /// searches.
     mode: IndexerMode,
     /// Set by the first search, or by `start`.
     running: OnceCell<RunningIndexer>,
@@ -100,13 +94,13 @@ impl SearchStore {
 
     /// Returns the indexer, and starts it at the first call.
     async fn indexer(&self) -> Result<&Arc<Indexer>, Error> {
-        let running = self.running.get_or_try_init(|| self.run()).await?;
+        let running = self.running.get_or_try_init(|| self.start_indexer()).await?;
         Ok(&running.indexer)
     }
 
     /// Opens the index, and spawns its two tasks: one writes the folder, and the other indexes the newest events in
     /// memory.
-    async fn run(&self) -> Result<RunningIndexer, Error> {
+    async fn start_indexer(&self) -> Result<RunningIndexer, Error> {
         let (indexer, writer) =
             Indexer::open(Arc::clone(&self.store), self.folder.clone(), self.mode).await?;
         let runtime = self.runtime()?;
@@ -130,14 +124,14 @@ impl SearchStore {
 
     /// Wraps a write so that it wakes the task that writes the folder. Only `Client` mode needs that, because its index
     /// does not observe the store.
-    fn then_index<'a, T: 'a>(&'a self, write: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
+    fn then_wake_indexer<'a, T: 'a>(&'a self, write: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
         if self.mode == IndexerMode::Server {
             return write;
         }
         Box::pin(async move {
             let result = write.await;
             if let Some(running) = self.running.get() {
-                running.indexer.news.notify_one();
+                running.indexer.wake_folder.notify_one();
             }
             result
         })
@@ -152,12 +146,11 @@ impl SearchStore {
 
     /// Waits until the index has every change up to `end`, and returns a snapshot of it (STORE-S06).
     async fn snapshot_at(&self, indexer: &Indexer, end: LogPosition) -> Result<Arc<Snapshot>, Error> {
-        let mut newest = indexer.newest.subscribe();
+        let mut newest = indexer.snapshot.subscribe();
         let is_enough =
             |snapshot: &Option<Arc<Snapshot>>| snapshot.as_ref().is_some_and(|snapshot| snapshot.covers(end));
         if !is_enough(&newest.borrow()) {
-            // Ask the task that indexes the newest events for a new snapshot.
-            indexer.wanted.notify_one();
+            indexer.wake_newest.notify_one();
         }
 
         let runtime = self.runtime()?;
@@ -175,18 +168,16 @@ impl SearchStore {
     }
 
     /// Reads a page of a search, without the events that a guard hides.
-    async fn read(&self, guard: Option<Arc<dyn Guard>>, mut query: Query) -> Result<Page, Error> {
+    async fn search_page(&self, guard: Option<Arc<dyn Guard>>, mut query: Query) -> Result<Page, Error> {
         let guarded = guard
             .clone()
             .map(|guard| Guarded::new(Arc::clone(&self.store), guard));
         let store: &dyn EventStore = guarded.as_ref().map_or(&*self.store, |guarded| guarded);
 
-        // `spent` is the working time of the earlier pages.
         if query.spent > self.budget {
             return Err(Error::over_budget(self.budget, &query.filters));
         }
 
-        // A later page continues from the cursor. `as_of` is the highest log offset that the result may include.
         if let Some(cursor) = query.cursor.take() {
             let as_of = query.as_of.unwrap_or(i64::MAX);
             return cursor
@@ -265,7 +256,7 @@ fn is_search(filters: &[Filter]) -> bool {
 impl EventStore for SearchStore {
     fn page(&self, query: Query) -> BoxFuture<'_, Result<Page, Error>> {
         if is_search(&query.filters) {
-            Box::pin(self.read(None, query))
+            Box::pin(self.search_page(None, query))
         } else {
             self.store.page(query)
         }
@@ -275,7 +266,7 @@ impl EventStore for SearchStore {
         if !is_search(&query.filters) {
             return self.store.guarded_page(query, guard);
         }
-        Box::pin(self.read(Some(guard), query))
+        Box::pin(self.search_page(Some(guard), query))
     }
 
     fn begin_turn(&self) -> BoxFuture<'_, Result<Begun<'_>, Error>> {
@@ -289,7 +280,7 @@ impl EventStore for SearchStore {
         Box::pin(async move {
             let mut events = Vec::new();
             let mut pager = Pager::new(Query::new(filters));
-            while let Some(page) = pager.read(|query| self.read(None, query)).await? {
+            while let Some(page) = pager.read(|query| self.search_page(None, query)).await? {
                 events.extend(page.events);
             }
             Ok(events)
@@ -366,15 +357,15 @@ impl EventStore for SearchStore {
     }
 
     fn insert_batch(&self, events: Vec<Arc<Event>>) -> BoxFuture<'_, Vec<Outcome>> {
-        self.then_index(self.store.insert_batch(events))
+        self.then_wake_indexer(self.store.insert_batch(events))
     }
 
     fn insert_together(&self, events: Vec<Arc<Event>>) -> BoxFuture<'_, Result<(), Refused>> {
-        self.then_index(self.store.insert_together(events))
+        self.then_wake_indexer(self.store.insert_together(events))
     }
 
     fn insert(&self, event: Arc<Event>) -> BoxFuture<'_, Outcome> {
-        self.then_index(self.store.insert(event))
+        self.then_wake_indexer(self.store.insert(event))
     }
 
     fn is_known_duplicate(&self, event: &Event) -> bool {

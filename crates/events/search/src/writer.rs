@@ -1,8 +1,6 @@
 //! Applies the change log to an index. Each commit records its position in the log, so indexing can resume.
 //!
-//! The index is the tantivy index for full-text search, and the change log has the store's accepted events and removals
-//! in commit order. The async methods take the writer by value and return it, because they move it to a blocking
-//! thread.
+//! The async methods take the writer by value and return it, because they move it to a blocking thread.
 
 use std::ops::Deref;
 
@@ -108,7 +106,7 @@ impl Writer {
     ) -> Result<(Self, LogRead), Error> {
         tail.seek(self.at);
 
-        // Any other answer is a gap in the log or a fail-over. A fail-over needs a rebuild too: it may have lost
+        // Any other result is a gap in the log or a fail-over. A fail-over needs a rebuild too: it may have lost
         // removals, whose events are then stored but not indexed.
         let Tailed::Changes(changes) = tail.read().await? else {
             return Ok((self, LogRead::StartAgain));

@@ -1,10 +1,7 @@
 //! A sliding buffer over the text of an import, in which the splitter looks for events.
 //!
-//! The *splitter* finds the events in a text, however they are laid out. A *wrapper* is a JSON object or array that is
-//! not an event, but may contain some.
-//!
-//! The buffer grows only to hold one *entry*, a JSON value that may be an event. Methods that may read more input take
-//! the `sink`, the receiver of the entries, and flush it first, so that entries do not wait while the input pauses.
+//! The buffer grows only to hold one entry. Only the `skip` methods advance. Methods that may read more input take the
+//! sink and flush it first, so that entries do not wait while the input pauses.
 
 use std::{
     io::{self, Read},

@@ -10,7 +10,10 @@ use bytes::Bytes;
 use esker_events_api::{Accepted, Change};
 use esker_nostr::{Filter, Keys};
 
-use super::{Dispatch, Options, Sink, run};
+use super::{
+    Options, Sink,
+    dispatch::{Dispatch, dispatch_until_stopped},
+};
 use crate::{
     Budget,
     queue::{Command, Queue, Target},
@@ -80,7 +83,7 @@ fn live_11_events_that_are_queued_when_the_dispatcher_ends_are_dispatched() {
     commit(&queue, 2);
     queue.stop();
     commit(&queue, 3);
-    run(&queue, &Budget::new(usize::MAX));
+    dispatch_until_stopped(&queue, &Budget::new(usize::MAX));
     assert_eq!(*kept.0.lock().unwrap(), [Some(1), Some(2)]);
 }
 

@@ -1,10 +1,7 @@
 //! The next result of a live query, and its differences from the published one.
 //!
-//! A live query applies the store's changes to this *draft*, and *publishes* the draft when it is consistent. Each
-//! filter has a *window* of its newest matches. When a window has fewer events than its limit, and the store may
-//! have more, it asks for a *refill*, which is a query that the live query runs.
-//!
-//! A `Position` is an event's sort key. The newest event has the smallest position, so "last" means oldest.
+//! Each filter has a [`Window`] of its newest matches. When a window has fewer events than its limit, and the store may
+//! have more, it asks for a [`Refill`]. The newest event has the smallest [`Position`], so "last" means oldest.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},

@@ -48,8 +48,8 @@ pub(super) fn refill(store: Arc<dyn EventStore>, refill: Refill) -> Read {
 /// PostgreSQL.
 fn start(read: impl Future<Output = Result<ReadResult, Error>> + Send + 'static) -> Read {
     // `shared` needs an output that is `Clone`, so the result travels through a channel instead.
-    let (sender, answer) = oneshot::channel();
-    let read = read.map(|answer| drop(sender.send(answer))).boxed().shared();
+    let (sender, receiver) = oneshot::channel();
+    let read = read.map(|result| drop(sender.send(result))).boxed().shared();
 
     if read.clone().now_or_never().is_none()
         && let Ok(runtime) = Handle::try_current()
@@ -58,6 +58,6 @@ fn start(read: impl Future<Output = Result<ReadResult, Error>> + Send + 'static)
     }
     Box::pin(async move {
         read.await;
-        answer.await.expect("the completed read has sent its answer")
+        receiver.await.expect("the completed read has sent its answer")
     })
 }

@@ -259,30 +259,30 @@ fn live_12_the_end_of_a_connection_ends_each_wait_for_free_space() {
 #[test]
 fn live_12_held_events_count_against_the_limits() {
     let (outbound, counters) = outbound(100, 4);
-    assert!(outbound.hold(1) && outbound.hold(1));
+    assert!(outbound.reserve(1) && outbound.reserve(1));
     assert!(outbound.push(text("a")) && outbound.push(text("b")));
     outbound.release(1, 1);
     assert!(outbound.push(text("c")));
-    outbound.push_held([text("h")]);
+    outbound.push_reserved([text("h")]);
     assert_eq!(outbound.len(), 4);
     assert_eq!(overflows(&counters), 0);
-    assert!(!outbound.hold(1));
+    assert!(!outbound.reserve(1));
     assert_eq!(overflows(&counters), 1);
-    assert!(!outbound.hold(1) && overflows(&counters) == 1);
+    assert!(!outbound.reserve(1) && overflows(&counters) == 1);
 }
 
 #[test]
 fn live_12_held_events_count_against_the_limit_in_bytes() {
     let (outbound, counters) = outbound(10, 1000);
-    assert!(outbound.hold(4) && outbound.push(text("four")));
+    assert!(outbound.reserve(4) && outbound.push(text("four")));
     // What is held counts for frames that are pushed, and the other way round.
     outbound.release(1, 4);
-    assert!(outbound.push(text("f")) && outbound.hold(5));
+    assert!(outbound.push(text("f")) && outbound.reserve(5));
     assert_eq!(overflows(&counters), 0);
-    assert!(!outbound.hold(1));
+    assert!(!outbound.reserve(1));
     assert_eq!(overflows(&counters), 1);
     let (outbound, counters) = self::outbound(10, 1000);
-    assert!(outbound.hold(9) && !outbound.push(text("two")));
+    assert!(outbound.reserve(9) && !outbound.push(text("two")));
     assert_eq!(overflows(&counters), 1);
 }
 
@@ -298,7 +298,7 @@ fn live_17_waiting_frames_are_charged_to_the_connection_until_they_are_taken_or_
     let (first, second) = (connection(), connection());
     let place = size_of::<Frame>();
     for outbound in [&first, &second] {
-        assert!(outbound.push(live.clone()) && outbound.push(text("four")) && outbound.hold(50));
+        assert!(outbound.push(live.clone()) && outbound.push(text("four")) && outbound.reserve(50));
         assert_eq!(outbound.account().held(), 3 * place + 1 + 100 + 4 + 50);
     }
     // The budget has the shared body once, and nothing for the event that is held back: its body was charged before.

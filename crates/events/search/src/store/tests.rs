@@ -33,7 +33,7 @@ async fn with_folder_task(mode: IndexerMode, budget: Duration) -> (SearchStore, 
 /// Lets some seconds pass, and returns the number of events in the index.
 async fn indexed_after(indexer: &Indexer, seconds: u64) -> u64 {
     sleep(Duration::from_secs(seconds)).await;
-    indexer.folder().newest().unwrap().0.num_docs()
+    indexer.folder().last_commit().unwrap().0.num_docs()
 }
 
 #[tokio::test(start_paused = true)]
