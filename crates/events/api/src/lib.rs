@@ -14,8 +14,8 @@
 //!   `turn.rs` is an engine's part of a write turn.
 //! - Reading: `query.rs` and `cursor.rs` have paged queries, `pager.rs` their loop, `selection.rs` the stored events of a
 //!   subscription, and `outline.rs` index-only results. `guard.rs` wraps a store and hides events.
-//! - `audience.rs`: the rooms of events, and the two halves of the indexes. A *child* inherits the room of a *parent*, the
-//!   event to which it replies or reacts.
+//! - `audience.rs`: the rooms of events, and the two halves of the indexes. A *child* inherits the room of a *parent*,
+//!   the event to which it replies or reacts.
 //! - `keys.rs` has the keys of index rows, and `indexes.rs` the optional indexes.
 //! - Caching: `cache.rs` packs values into a fixed amount of memory, `cache/admission.rs` chooses them, and
 //!   `recent.rs` caches events.

@@ -62,7 +62,8 @@ pub trait Quarantine: Send + Sync {
     /// Returns the events with these ids or addresses.
     fn find(&self, targets: Targets) -> BoxFuture<'_, Result<Vec<Held>, Error>>;
 
-    /// Returns `true` if the quarantine has an event of this [owner](Event::owner) whose `created_at` is at most `until`.
+    /// Returns `true` if the quarantine has an event of this [owner](Event::owner) whose `created_at` is at most
+    /// `until`.
     fn has_events_of(&self, owner: PublicKey, until: i64) -> BoxFuture<'_, Result<bool, Error>>;
 
     /// Makes this handle keep the old versions that a rule selects, for as long as the caller holds the rule (STORE-Q06).

@@ -4,8 +4,8 @@
 //! confirms in its database that an event exists before it asks the cache, or [forgets](Recent::forget) each removed
 //! event.
 //!
-//! An event's key in the underlying [`Cache`] is its [`Key::id_order`] without the sign bit, and its entry is a `Header`
-//! followed by its JSON.
+//! An event's key in the underlying [`Cache`] is its [`Key::id_order`] without the sign bit, and its entry is a
+//! `Header` followed by its JSON.
 
 use bytes::Bytes;
 use esker_nostr::{Canonical, EventFields, EventId};

@@ -3,8 +3,8 @@
 //! Two stores exchange messages with fingerprints of ranges of events, until they know which events differ. A *step*
 //! answers one message, and [`Reconcile`] describes it. Engines use its methods to build the step's [`Set`].
 //!
-//! A set begins with the stored [sums](crate::sums), and loads the items of a span only when the next message needs them.
-//! A step that leaves out both [`PRIVATE`] kinds subtracts each span's private sum.
+//! A set begins with the stored [sums](crate::sums), and loads the items of a span only when the next message needs
+//! them. A step that leaves out both [`PRIVATE`] kinds subtracts each span's private sum.
 
 use esker_nostr::{
     Filter, Reader, SortedList,

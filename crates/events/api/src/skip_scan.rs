@@ -4,8 +4,8 @@
 //! next match is known. Whether that is faster than reading the log is unknown beforehand. So the reader alternates
 //! between both, a page each, and never needs more than twice the pages of the better way.
 //!
-//! [`LogTail`](crate::LogTail) drives the scan: it calls `next` first, and if that returns `None`, it reads a page of the
-//! log and passes it to `pick`. Once the outline is complete, `next` fetches the matches directly by their offsets.
+//! [`LogTail`](crate::LogTail) drives the scan: it calls `next` first, and if that returns `None`, it reads a page of
+//! the log and passes it to `pick`. Once the outline is complete, `next` fetches the matches directly by their offsets.
 //! Each part of an outline counts as one page.
 
 use std::mem;

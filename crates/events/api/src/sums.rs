@@ -19,8 +19,8 @@ use esker_nostr::{
 
 use crate::keys::{id_order, id_prefix};
 
-/// The most events in a span. A larger span is cut into spans of about `RUN` events. `RUN` is smaller, so that the pieces
-/// have space to grow.
+/// The most events in a span. A larger span is cut into spans of about `RUN` events. `RUN` is smaller, so that the
+/// pieces have space to grow.
 pub const SPAN_MAX: u64 = 1000;
 
 /// The kinds of encrypted messages, which relays send to their parties only. A span has a sum of these alone, so that a
@@ -73,8 +73,8 @@ impl SpanEvents {
     }
 }
 
-/// A position in the order of events, as the columns of a table store it. It is the bound at which a span begins, or the
-/// position of one event. It orders as its [`Item`] does.
+/// A position in the order of events, as the columns of a table store it. It is the bound at which a span begins, or
+/// the position of one event. It orders as its [`Item`] does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SpanStart {
     /// Unix seconds.

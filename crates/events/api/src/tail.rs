@@ -1,7 +1,7 @@
 //! Follows the change log: reads it page by page, and waits at its end.
 //!
-//! The log keeps removals only for a limited time, and a database fail-over can lose its newest commits. Either leaves a
-//! [`Gap`] for a reader, which [`LogTail`] bridges if it can.
+//! The log keeps removals only for a limited time, and a database fail-over can lose its newest commits. Either leaves
+//! a [`Gap`] for a reader, which [`LogTail`] bridges if it can.
 
 use std::{
     ops::Deref,

@@ -108,8 +108,8 @@ struct Splitter<'s, R, S> {
     last_reported_line: u64,
     /// The line of the damage, until the next event or the next line that is not indented.
     damaged_line: Option<u64>,
-    /// The value of [`Window::work`] at the last event, less `INVALID_COST` for each invalid entry since. `GAP_MAX` limits
-    /// the work beyond it.
+    /// The value of [`Window::work`] at the last event, less `INVALID_COST` for each invalid entry since. `GAP_MAX`
+    /// limits the work beyond it.
     gap_start: i128,
 }
 

@@ -3,8 +3,8 @@
 //! A page of the change log can end inside a commit, and omits events that were removed since.
 //!
 //! A live query may show only results that match a state of the store, so it must know whether it has seen whole
-//! commits. Offsets are consecutive, so a gap between two of them means that a change was omitted. Whenever a batch may be
-//! incomplete, [`BatchEnd::whole_after`] moves past it.
+//! commits. Offsets are consecutive, so a gap between two of them means that a change was omitted. Whenever a batch may
+//! be incomplete, [`BatchEnd::whole_after`] moves past it.
 
 use esker_events_api::{Change, PageLimits};
 

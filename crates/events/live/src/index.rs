@@ -1,7 +1,7 @@
 //! The filter index: finds the subscribers that an event could match without asking each (LIVE-01 to 05).
 //!
-//! Each indexed value has a [`Bucket`] of subscribers. The bucket records a subscriber as a [`Member`], and the
-//! subscriber records the bucket as an [`Entry`]. These two always hold each other's position, so removing a subscriber
+//! Each indexed value has a `Bucket` of subscribers. The bucket records a subscriber as a `Member`, and the
+//! subscriber records the bucket as an `Entry`. These two always hold each other's position, so removing a subscriber
 //! needs no search.
 //!
 //! Each lookup has a number, and stamps what it visits with that number, so that it reports each subscriber once.

@@ -3,9 +3,9 @@
 //! The `ChangeFeed` brings the matching changes in batches, each of which ends with a `Message::BatchEnd`.
 //!
 //! Changes are applied to the `Draft`. It is published, and so becomes visible to the caller, only when it equals a
-//! state of the store. That holds after a whole commit. It may not hold after a page of the log or a query, because both
-//! omit events that are removed meanwhile. The live query then reads the log to its end, which brings the draft to the
-//! newest commit.
+//! state of the store. That holds after a whole commit. It may not hold after a page of the log or a query, because
+//! both omit events that are removed meanwhile. The live query then reads the log to its end, which brings the draft to
+//! the newest commit.
 //!
 //! A load first notes the end of the log, then fills the draft with queries (refills), and then reads the log
 //! from the noted position. A refill also runs when a removal leaves a filter with fewer events than its limit.

@@ -1,8 +1,8 @@
 //! Observations: streams of matching inserts and removals, with which code in the process keeps a view up to
 //! date (LIVE-15).
 //!
-//! An observation is the reading end of a bounded channel. The dispatcher holds the sending end, and drops it to end the
-//! observation.
+//! An observation is the reading end of a bounded channel. The dispatcher holds the sending end, and drops it to end
+//! the observation.
 
 use std::{
     future::poll_fn,

@@ -4,8 +4,9 @@
 //! A [`Frame`] that counts against the limits is in one of three places:
 //!
 //! - It is in the queue, ready to be sent.
-//! - It carries an event that this client has published, and waits in [`Unanswered`] for that event's `OK`.
-//! - It is a live event that a subscription holds back until its stored events are sent. Only its space is reserved here.
+//! - It carries an event that this client has published, and waits in `Unanswered` for that event's `OK`.
+//! - It is a live event that a subscription holds back until its stored events are sent. Only its space is reserved
+//!   here.
 //!
 //! The buffer also charges its memory to the connection's [`Account`]. All connections that send a live event refer to
 //! one copy of its body, so the [`Budget`] counts that once.

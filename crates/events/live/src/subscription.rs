@@ -1,7 +1,7 @@
 //! The subscription of one `REQ`. It joins stored and live events so that each arrives once (LIVE-10).
 //!
-//! A live event that is held back stays in the subscription, but reserves its space with [`Outbound::reserve`]. Later
-//! [`Outbound::push_reserved`] fills that space, or [`Outbound::release`] frees it.
+//! A live event that is held back stays in the subscription, but reserves its space with `Outbound::reserve`. Later
+//! `Outbound::push_reserved` fills that space, or `Outbound::release` frees it.
 
 use std::{
     cmp::Reverse,
@@ -44,8 +44,8 @@ pub struct Subscription {
 
 struct SubscriptionState {
     phase: Phase,
-    /// True while a [successor](Subscription::replacing) waits to take over. Meanwhile this subscription sends live events,
-    /// but no stored ones.
+    /// True while a [successor](Subscription::replacing) waits to take over. Meanwhile this subscription sends live
+    /// events, but no stored ones.
     is_replaced: bool,
     /// The subscription that this one replaces once it is in force.
     predecessor: Option<Arc<Subscription>>,

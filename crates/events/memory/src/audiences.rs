@@ -1,8 +1,8 @@
 //! Files events under their rooms in the in-memory store (STORE-A01 to A04). This store has no indexes, so each lookup
 //! scans all rows.
 //!
-//! A stored event can get its audience later, for example when its parent arrives. It is then moved: removed, and stored
-//! again with the audience, under a new offset in the change log.
+//! A stored event can get its audience later, for example when its parent arrives. It is then moved: removed, and
+//! stored again with the audience, under a new offset in the change log.
 //!
 //! [`Assignment`], which all stores share, makes the decisions. This file supplies the stored events that it asks for,
 //! and carries out the moves.
@@ -40,7 +40,8 @@ impl MemoryStore {
             return batch;
         }
 
-        // The targets are the parents of the batch, and the events that it deletes. A removed target still passes on its room.
+        // The targets are the parents of the batch, and the events that it deletes. A removed target still passes on
+        // its room.
         let mut assignment = Assignment::new(&batch, lacking);
         let targets = assignment.targets();
         let all = rows.all();

@@ -1,7 +1,7 @@
 //! The whole state of the in-memory event store, with the lookups that inserts and queries need.
 //!
-//! Each insert and each removal gets the next offset. A removal remembers its event's room, or that the event was public,
-//! so that later replies to the event get the same audience.
+//! Each insert and each removal gets the next offset. A removal remembers its event's room, or that the event was
+//! public, so that later replies to the event get the same audience.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},

@@ -1,11 +1,11 @@
 //! Reads that respect the audiences of events (STORE-A04).
 //!
-//! `writing/audience_assignment.rs` sets the audiences. The removal of an event records its room, or that it was public,
-//! so that later replies to the event get the same audience.
+//! `writing/audience_assignment.rs` sets the audiences. The removal of an event records its room, or that it was
+//! public, so that later replies to the event get the same audience.
 //!
-//! A process scans each index as one range until it learns that the store has audiences, and from then on as two halves.
-//! Every statement that reads index keys also reports whether the store has audiences, and a query that learns it that
-//! way repeats its latest round.
+//! A process scans each index as one range until it learns that the store has audiences, and from then on as two
+//! halves. Every statement that reads index keys also reports whether the store has audiences, and a query that learns
+//! it that way repeats its latest round.
 
 use std::{sync::atomic::Ordering::SeqCst, time::Duration};
 

@@ -294,8 +294,8 @@ impl HeadCache {
         )
     }
 
-    /// Checks that `found`, which `merge` returned at version `then`, is still the result of `requests`. If so, returns the
-    /// cache's current version. This is cheaper than merging again.
+    /// Checks that `found`, which `merge` returned at version `then`, is still the result of `requests`. If so, returns
+    /// the cache's current version. This is cheaper than merging again.
     pub(crate) fn confirm(
         &self,
         requests: &[HeadRequest],

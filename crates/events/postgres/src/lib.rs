@@ -21,15 +21,15 @@
 //! - `observers.rs`: the events that other relays commit.
 //! - `fail_over.rs`: skips the offsets of commits that were lost when a standby took over.
 //! - `replicas.rs`: the standbys that take queries.
-//! - `rows.rs` and `lists.rs`: the tables that index tags and *requests*, which ask to delete or to vanish. A replaceable
-//!   event has one row, its *list*, for all its tags.
+//! - `rows.rs` and `lists.rs`: the tables that index tags and *requests*, which ask to delete or to vanish. A
+//!   replaceable event has one row, its *list*, for all its tags.
 //! - `log.rs`: the change log.
 //! - `sums.rs`: the sums of ids for reconciliations (NIP-77). `check.rs`: the store's check and repair.
 //!
 //! In `queries/`:
 //!
-//! - `plan.rs` chooses a filter's *plan*: the index scans that together find all its matches. `index_scan.rs` writes them
-//!   in SQL. A *path* is the range of an index under one author, tag or id and one kind.
+//! - `plan.rs` chooses a filter's *plan*: the index scans that together find all its matches. `index_scan.rs` writes
+//!   them in SQL. A *path* is the range of an index under one author, tag or id and one kind.
 //! - `source.rs` sends the statements to the primary, to a replica or to a write's own transaction.
 //! - `store_version.rs` asks for the newest offset, which validates the caches and the replicas.
 //! - `head_loader.rs` reads missing heads with the SQL of `head_statements.rs`, and `texts.rs` missing texts.

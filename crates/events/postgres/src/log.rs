@@ -3,9 +3,9 @@
 //! The counter is in the only row of `event_log`. Old removals are *forgotten*, and a reader that still needs them must
 //! start again.
 //!
-//! A reader's [`LogPosition`] has the epoch and two offsets: the reader needs the events after `offset`, and the removals
-//! after `removals_after`. A new reader never saw the events that were removed before it began, so it starts with
-//! `offset` at 0 and `removals_after` at the log's end. Once `offset` has caught up, the two advance together.
+//! A reader's [`LogPosition`] has the epoch and two offsets: the reader needs the events after `offset`, and the
+//! removals after `removals_after`. A new reader never saw the events that were removed before it began, so it starts
+//! with `offset` at 0 and `removals_after` at the log's end. Once `offset` has caught up, the two advance together.
 
 mod readers;
 
@@ -112,8 +112,8 @@ pub(crate) fn only_row(rows: &[Row]) -> Result<&Row, Error> {
 pub(crate) async fn state(database: &Database) -> Result<LogState, Error> {
     let mut rows = read_row(database, STATE).await?;
     let has_failed_over: bool = only_row(&rows)?.get(4);
-    // This caller has seen no offset that the jump must pass. Resuming fails for a database role that may only read, and
-    // the next write then resumes the log.
+    // This caller has seen no offset that the jump must pass. Resuming fails for a database role that may only read,
+    // and the next write then resumes the log.
     if has_failed_over && fail_over::resume(database, 0).await.is_ok() {
         rows = read_row(database, STATE).await?;
     }

@@ -1,14 +1,13 @@
 //! Reads pages, outlines and counts.
 //!
-//! A page takes [rounds](crate::queries) until it is full. All pages of a query share its *budget*: the server time that
-//! they may take together. [`Source::pool`] subtracts each statement's time from the rest of it.
+//! A page takes [rounds](crate::queries) until it is full. All pages of a query share its *budget*: the server time
+//! that they may take together. [`Source::pool`] subtracts each statement's time from the rest of it.
 
 use std::time::{Duration, Instant};
 
 use esker_db_postgres::{Error as DatabaseError, patience};
 use esker_events_api::{
-    BoxFuture, Cursor, Detail, Error, Filters, Guard, Options, Outline, Page, PageLimits, Pager, Progress,
-    Quarantine, Query,
+    BoxFuture, Cursor, Detail, Error, Filters, Options, Outline, Page, PageLimits, Pager, Progress, Query,
     audience::{Reach, Reaches},
 };
 use tokio::time::timeout;

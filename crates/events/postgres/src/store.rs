@@ -60,8 +60,8 @@ impl PostgresStore {
         Box::pin(async move {
             let interval = database.options().safety_interval;
 
-            // Listen before reading the newest offset, so that every later commit wakes the task `observers::follow`. That
-            // task also polls at `interval`, in case a wake is lost.
+            // Listen before reading the newest offset, so that every later commit wakes the task `observers::follow`.
+            // That task also polls at `interval`, in case a wake is lost.
             let wakes = database.listen(observers::channel()).await.map_err(error)?;
             let newest_offset = log::end(&database).await.map_err(error)?.offset();
             let secret = figures::secret(&database).await.map_err(error)?;

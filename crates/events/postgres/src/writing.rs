@@ -9,8 +9,8 @@
 //! Because of the lock, each decision sees all earlier commits, and offsets increase in commit order.
 //!
 //! A fail-over or a restore can lose the newest commits. The next turn notices that, because PostgreSQL's timeline has
-//! changed or the log has become shorter, and makes the offsets jump. If commits wait for a synchronous standby, a turn's
-//! result must not rest on data that this standby may still lack.
+//! changed or the log has become shorter, and makes the offsets jump. If commits wait for a synchronous standby, a
+//! turn's result must not rest on data that this standby may still lack.
 
 mod audience_assignment;
 mod batch;
@@ -59,8 +59,8 @@ impl WriteState {
     }
 }
 
-/// Takes the write lock of all processes, and selects a [`LockedLog`]. Events must be read by a later statement, because
-/// one that waits for a lock does not see what was committed meanwhile.
+/// Takes the write lock of all processes, and selects a [`LockedLog`]. Events must be read by a later statement,
+/// because one that waits for a lock does not see what was committed meanwhile.
 pub(crate) const LOCK: &str = "SELECT last_offset, (timeline <> {schema}.timeline()) IS TRUE, indexes, secret, \
     {schema}.waits_for_standby(), has_audiences, resumed_at FROM {schema}.event_log FOR UPDATE";
 

@@ -3,12 +3,13 @@
 //! Full-text search (NIP-50) for any event store: [`SearchStore`] wraps one and answers filters with a `search`.
 //!
 //! The index follows the store's change log, so matches and ranking are the same on every engine, and inserting takes no longer.
-//! It has two parts: a *folder* that is brought up to date every second or so, and the *newest events* in memory, which are read from
-//! the log when somebody searches. Several processes on one machine share the folder: one of them writes it. It can be deleted at
-//! any time, and is then built again.
+//! It has two parts: a *folder* that is brought up to date every second or so, and the *newest events* in memory, which
+//! are read from the log when somebody searches. Several processes on one machine share the folder: one of them writes
+//! it. It can be deleted at any time, and is then built again.
 //!
-//! The index is a tantivy index. Each searchable event is a *document*, and a *segment* is a part of the index that numbers its
-//! documents from 0. A *term* is a word as the index stores it, and its *posting list* has the documents that contain it.
+//! The index is a tantivy index. Each searchable event is a *document*, and a *segment* is a part of the index that
+//! numbers its documents from 0. A *term* is a word as the index stores it, and its *posting list* has the documents
+//! that contain it.
 //!
 //! The index only finds candidates. Each is read from the store with the filter's other conditions, so a result has no event that
 //! was removed, hidden or replaced.

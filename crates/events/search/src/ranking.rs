@@ -1,7 +1,8 @@
 //! The order of results (STORE-S02): those whose name matches, then the most relevant, then the newest, then
 //! the lowest id.
 //!
-//! The name is that of a profile, and relevance is tantivy's BM25 score. Each part of the index has its own [`Searcher`].
+//! The name is that of a profile, and relevance is tantivy's BM25 score. Each part of the index has its own
+//! [`Searcher`].
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 

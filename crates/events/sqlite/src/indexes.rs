@@ -112,8 +112,8 @@ impl SqliteStore {
             states,
         };
 
-        // Each shard gets a new segment, so collect enough rows to avoid tiny segments: at least a quarter of the rows that may
-        // wait in memory for a flush.
+        // Each shard gets a new segment, so collect enough rows to avoid tiny segments: at least a quarter of the rows
+        // that may wait in memory for a flush.
         while missing.after > 0 && missing.rows < SLICE_ROWS.max(self.shared.waiting_tag_rows / 4) {
             let derive = move |snapshot: &mut Snapshot<'_>| missing.derive(snapshot.connection(), secret);
             missing = self.database.read(Duration::MAX, derive).await?;

@@ -10,21 +10,22 @@
 //! - `removal.rs` removes many events in short transactions. `vanishing.rs`: vanished events that still have
 //!   rows.
 //! - `log.rs`: the change log. `observers.rs`: observers, and the commits of other processes.
-//! - `queries.rs` returns the events that index scans find. `view.rs` is its snapshot, and `event_cache.rs` caches events.
+//! - `queries.rs` returns the events that index scans find. `view.rs` is its snapshot, and `event_cache.rs` caches
+//!   events.
 //! - `sums.rs`: the sums of ids for reconciliations.
 //! - `check/` verifies and repairs the tables. `damage.rs` reads around damaged rows and pages.
 //!
 //! In `queries/`:
 //!
-//! - `plan.rs` chooses a filter's access path, unless `lookup.rs` finds its events by id or address. `scan_set.rs` lists
-//!   the path's scans, and `index_scan.rs` has their statements.
+//! - `plan.rs` chooses a filter's access path, unless `lookup.rs` finds its events by id or address. `scan_set.rs`
+//!   lists the path's scans, and `index_scan.rs` has their statements.
 //! - `merge.rs` merges the scans. `budget.rs` chooses the thread, and limits the time.
 //! - `proof.rs` decides when an index row is enough for a count.
 //! - `feed.rs` picks the events of many authors out of the newest events.
 //!
-//! The tag index, in `tag_index/`, finds events by 64-bit numbers, which the code calls *tags*. They stand for tag values,
-//! authors and ids. It is a log-structured merge tree (LSM tree), stored in tables of the same file and split into
-//! *shards* by ranges of tags:
+//! The tag index, in `tag_index/`, finds events by 64-bit numbers, which the code calls *tags*. They stand for tag
+//! values, authors and ids. It is a log-structured merge tree (LSM tree), stored in tables of the same file and split
+//! into *shards* by ranges of tags:
 //!
 //! - `memtable.rs`: the memtable, which holds the newest rows. `flush.rs` writes it.
 //! - `part.rs` and `block.rs`: the format of the sorted, immutable *segments*, which the tables call runs. `cursor.rs`

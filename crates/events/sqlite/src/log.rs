@@ -1,8 +1,8 @@
 //! The change log, which lists each accepted event and each removal in commit order.
 //!
-//! The accepted events are the rows of `esker_events`, and the removals those of `esker_event_removals`. Both take their
-//! offsets from the sequence of `esker_events`. Old removals are *forgotten*, and a reader that has missed one must start
-//! again. `esker_event_forks` records each jump, from `last_offset` to `resumed_at`.
+//! The accepted events are the rows of `esker_events`, and the removals those of `esker_event_removals`. Both take
+//! their offsets from the sequence of `esker_events`. Old removals are *forgotten*, and a reader that has missed one
+//! must start again. `esker_event_forks` records each jump, from `last_offset` to `resumed_at`.
 //!
 //! Reading the log skips [vanished](Vanishing) events. It also skips corrupt events, and records them in [`Damage`].
 

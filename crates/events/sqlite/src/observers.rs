@@ -7,8 +7,9 @@
 //! Ephemeral events are not in the log. While other processes follow it, they pass through a small table
 //! (`ephemeral.rs`).
 //!
-//! A *follower* is an open store that has a follower thread. It *registers* with a row in `esker_event_followers`, which
-//! expires unless it is renewed. Writers send wakes and ephemeral events only while another follower has such a row.
+//! A *follower* is an open store that has a follower thread. It *registers* with a row in `esker_event_followers`,
+//! which expires unless it is renewed. Writers send wakes and ephemeral events only while another follower has such a
+//! row.
 
 mod ephemeral;
 

@@ -2,8 +2,8 @@
 //!
 //! A row's `cursor` is an increasing number that orders the events of a case.
 //!
-//! The [`Quarantine`] trait has two more tasks. It sets aside damaged events, and it lists and adds the honoured requests
-//! to vanish, which have a row in `esker_vanishes`.
+//! The [`Quarantine`] trait has two more tasks. It sets aside damaged events, and it lists and adds the honoured
+//! requests to vanish, which have a row in `esker_vanishes`.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -7,8 +7,8 @@
 //!
 //! A query is read in pages from a [`View`], and [`Progress`] is its cursor. A [`Sink`] consumes the matches.
 //!
-//! A *group* is all candidates with the same sort key, from any filter. It is nearly always one event, because different
-//! ids rarely share their first 64 bits.
+//! A *group* is all candidates with the same sort key, from any filter. It is nearly always one event, because
+//! different ids rarely share their first 64 bits.
 
 mod budget;
 pub(crate) mod counting;
@@ -121,8 +121,8 @@ pub(crate) fn execute<S: Sink>(
         _ => Merge::begin(view, progress, mode, cost)?,
     };
 
-    // Each page starts its scans again. If that took longer than `time`, the page continues for equally long, or a query
-    // would spend most of its total time on starts (STORE-K05).
+    // Each page starts its scans again. If that took longer than `time`, the page continues for equally long, or a
+    // query would spend most of its total time on starts (STORE-K05).
     let may_extend = view.may_run_long && !time.is_zero();
     let time = if may_extend {
         time.max(began.elapsed())

@@ -5,7 +5,8 @@
 //! tag rows that an older version wrote, and `of` derives none for it.
 //!
 //! An [`IndexRow`] is a row of any of these tables. The columns `time` and `id_order` are those of the event's [`Key`].
-//! `author`, `address` and `target` are [lookup keys](keys), the last of an id or an address that a deletion request names.
+//! `author`, `address` and `target` are [lookup keys](keys), the last of an id or an address that a deletion request
+//! names.
 
 use std::sync::LazyLock;
 

@@ -12,9 +12,9 @@ pub struct Settings {
     /// [`WAITING_ROW_BYTES`](crate::WAITING_ROW_BYTES).
     pub waiting_tag_rows: usize,
     /// Removes the rows of vanished events in the background (STORE-D07), also those that an earlier process
-    /// left: each insert looks for them. Otherwise, only [`finish_removals`](EventStore::finish_removals) and
-    /// left: each insert looks for them. Otherwise, only [`finish_removals`](esker_events_api::EventStore::finish_removals) and
-    /// removals.
+    /// left: each insert looks for them. Otherwise, only
+    /// [`finish_removals`](esker_events_api::EventStore::finish_removals) and left: each insert looks for them.
+    /// Otherwise, only [`finish_removals`](esker_events_api::EventStore::finish_removals) and removals.
     pub background_removal: bool,
     /// The time for which a query with few look-ups may run on the thread of its caller, while a reader is
     /// free. That saves two context switches. A reader continues a query that takes longer. With zero,

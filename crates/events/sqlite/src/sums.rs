@@ -1,7 +1,7 @@
 //! Keeps the [sums of ids](sums) in the table `esker_event_sums` (STORE-N02).
 //!
-//! The first span is never deleted, so an empty table means that the sums are not built yet. Each write changes the rows
-//! of the spans that it touches.
+//! The first span is never deleted, so an empty table means that the sums are not built yet. Each write changes the
+//! rows of the spans that it touches.
 //!
 //! The indexes of events store an id as `id_order`, which is a [`SpanStart::id_prefix`] with all bits inverted, and
 //! `id_rest`, the remaining bytes.
@@ -74,8 +74,8 @@ pub(crate) fn write(sql: &Connection, changes: &SumChanges) -> Result<(), Databa
             sum = sum + change;
         }
 
-        // Cut a span that has grown too large, and delete an empty one unless it is the first. The newest span, which has
-        // no `next`, is cut into full spans and a remainder, because new events arrive at its end.
+        // Cut a span that has grown too large, and delete an empty one unless it is the first. The newest span, which
+        // has no `next`, is cut into full spans and a remainder, because new events arrive at its end.
         if sum.all.count > SPAN_MAX {
             for span in cut_span(start, read_events(sql, start, end)?, next.is_none()) {
                 put(sql, span)?;

@@ -1,7 +1,7 @@
 //! Write turns on SQLite (STORE-T01).
 //!
-//! The turn is a [`HeldTransaction`]: it stays open across several calls, and occupies the file's only writer thread. The
-//! caller of [`begin`] owns the transaction, [lends](Lent) it to each call, and commits it.
+//! The turn is a [`HeldTransaction`]: it stays open across several calls, and occupies the file's only writer thread.
+//! The caller of [`begin`] owns the transaction, [lends](Lent) it to each call, and commits it.
 
 use std::sync::Arc;
 

@@ -4,8 +4,8 @@
 //! events that it replaces or deletes are removed, and its own rows are written. Each event of a batch gets an
 //! [`Outcome`] for its sender, and causes [`Change`]s for the store's observers.
 //!
-//! The rows of the tag index enter the memtable only after the commit. Until then, [`Added`] lets a transaction find its
-//! own events. A [`Tally`] collects the write's changes to the statistics and to the sums of ids.
+//! The rows of the tag index enter the memtable only after the commit. Until then, [`Added`] lets a transaction find
+//! its own events. A [`Tally`] collects the write's changes to the statistics and to the sums of ids.
 
 pub(crate) mod added;
 mod audience_assignment;

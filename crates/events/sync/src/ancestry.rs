@@ -1,8 +1,8 @@
 //! Follows downloaded replies up their threads, to find those that may belong to a room (RELAY-194).
 //!
 //! A reply to an event of a private room need not name the room, so a sync from another relay could publish it by
-//! mistake. A stored parent does not prove its reply public, because the thread's room may have become private since. An
-//! event is certainly outside rooms only if all its ancestors are known, and none of them is in a room.
+//! mistake. A stored parent does not prove its reply public, because the thread's room may have become private since.
+//! An event is certainly outside rooms only if all its ancestors are known, and none of them is in a room.
 //!
 //! The sync can mark a doubtful reply. If its parent is missing, the store then holds it. Otherwise the reply gets its
 //! parent's room, or becomes public. [`Ancestry::exposes`] tells whether readers who are in no room could read it

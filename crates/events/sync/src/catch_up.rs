@@ -1,8 +1,8 @@
 //! Finds the events that only one side of a synchronisation has, from the newest back to the oldest (RELAY-46).
 //!
 //! The work is a stack of [`Task`]s, each a filter with a range of time. The main loop advances the top task by one
-//! step of a few requests at a time (`steps.rs`). A task finds its events by reconciliation, also called a *comparison*,
-//! or else by *pages*, which are `REQ`s with a limit. Two invariants keep the catch-up complete:
+//! step of a few requests at a time (`steps.rs`). A task finds its events by reconciliation, also called a
+//! *comparison*, or else by *pages*, which are `REQ`s with a limit. Two invariants keep the catch-up complete:
 //!
 //! - The relay's answer is not assumed to be complete, since any relay may cap it. It settles the time back to its
 //!   oldest event, and the rest becomes a new task, until the relay has nothing older.

@@ -1,7 +1,7 @@
 //! Applies deletion requests that must not gain readers (RELAY-194, 280).
 //!
-//! A deletion request (NIP-09) may name events of a private room, or of a closed relay. Serving it would reveal them, so
-//! it is stored sealed.
+//! A deletion request (NIP-09) may name events of a private room, or of a closed relay. Serving it would reveal them,
+//! so it is stored sealed.
 
 use std::sync::Arc;
 

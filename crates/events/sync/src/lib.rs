@@ -3,8 +3,8 @@
 //! Replicates events between a store and a relay (RELAY-29, 46, 47). A [`Synchronisation`] has four parts:
 //!
 //! - `options`: what the caller has chosen.
-//! - `mode`: a *one-shot* sync, such as `esker sync`, ends once it has caught up. A `mirror` then keeps transferring new
-//!   events. So does a `client`, an app's mirror whose filters can change. Each mode plans its own tasks.
+//! - `mode`: a *one-shot* sync, such as `esker sync`, ends once it has caught up. A `mirror` then keeps transferring
+//!   new events. So does a `client`, an app's mirror whose filters can change. Each mode plans its own tasks.
 //! - `state`: the work in progress, which is the same in every mode.
 //! - `reporter`: tells the caller and the log about the progress.
 //!
@@ -28,7 +28,8 @@
 //!   `ancestry` finds the replies that may belong to a room, and `source` exempts those that cannot.
 //!   They query the relay through a `side_reader`, which is a separate connection.
 //! - `withdrawals` fetches the deletion requests and requests to vanish that the filters miss.
-//! - `peer`, `connection` and `relay_message`: the other relay. Its *live* events are those that its subscriptions bring.
+//! - `peer`, `connection` and `relay_message`: the other relay. Its *live* events are those that its subscriptions
+//!   bring.
 
 mod ancestry;
 mod availability;

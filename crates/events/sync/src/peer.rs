@@ -17,7 +17,7 @@ use std::{mem, sync::Arc, time::Duration};
 
 use esker_events_api::BoxFuture;
 use esker_external::Connector;
-use esker_nostr::{EventFields as _, Filter, Keys};
+use esker_nostr::{Filter, Keys};
 use tokio::time::{Instant, timeout_at};
 
 use crate::{

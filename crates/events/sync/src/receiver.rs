@@ -1,8 +1,8 @@
 //! Verifies and stores the events that a synchronisation downloads from another relay, while further ones arrive.
 //!
 //! Each batch has its own task. Batches are verified in parallel, but each waits for its predecessor before its
-//! remaining steps, so events reach the store in the order of their arrival. Those steps are the caller's [`Screen`], the
-//! [`ReplyMarker`], which hides or declines events that would gain readers, and the insert.
+//! remaining steps, so events reach the store in the order of their arrival. Those steps are the caller's [`Screen`],
+//! the [`ReplyMarker`], which hides or declines events that would gain readers, and the insert.
 
 use std::{
     collections::{HashSet, VecDeque},

@@ -1,8 +1,8 @@
 //! An extra connection to the other relay, which checks a batch of downloaded events while the main connection is busy.
 //! There are two kinds of reader:
 //!
-//! - A [stranger](SideReader::stranger) learns which events the relay serves to everybody. If the relay demands a key, it
-//!   makes a new one. An event that it misses counts as private, which is safe.
+//! - A [stranger](SideReader::stranger) learns which events the relay serves to everybody. If the relay demands a key,
+//!   it makes a new one. An event that it misses counts as private, which is safe.
 //! - An [authenticated](SideReader::authenticated) reader looks up the events of rooms and the ancestors of replies. A
 //!   missed event could make a private reply look public, so this reader fails rather than miss one.
 

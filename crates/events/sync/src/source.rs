@@ -1,8 +1,9 @@
-//! Recognises the ordinary downloads: those that cannot belong to a private room, and so need no protection (RELAY-196).
+//! Recognises the ordinary downloads: those that cannot belong to a private room, and so need no protection
+//! (RELAY-196).
 //!
-//! A reply belongs to the room of its ancestors. The module `holding` suspects a downloaded reply of being private if the
-//! other relay, its source, hides it from anonymous readers. But a relay for members only hides all its events, so this
-//! module adds a second check:
+//! A reply belongs to the room of its ancestors. The module `holding` suspects a downloaded reply of being private if
+//! the other relay, its source, hides it from anonymous readers. But a relay for members only hides all its events, so
+//! this module adds a second check:
 //!
 //! - If the source hosts rooms, all suspects remain suspects.
 //! - Otherwise it can only have private events that it has copied from another relay's room. The module `threads`

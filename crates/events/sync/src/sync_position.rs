@@ -172,8 +172,8 @@ impl Synchronisation<'_> {
     /// Saves the work that is left, once all events that have arrived are stored.
     pub(crate) async fn save_sync_position(&mut self) -> Result<(), Error> {
         let is_continuous = self.mode.is_continuous();
-        // A mirror always needs a position. A one-shot sync needs one only while it has tasks left and has read the relay
-        // page by page (`has_paged`), because a new reconciliation skips the finished work anyway.
+        // A mirror always needs a position. A one-shot sync needs one only while it has tasks left and has read the
+        // relay page by page (`has_paged`), because a new reconciliation skips the finished work anyway.
         let is_needed = is_continuous || self.state.catch_up.has_paged && !self.state.catch_up.is_done();
         // If no position is needed but the store has an earlier one, go on to replace or delete it.
         if !self.keeps_position()
@@ -185,8 +185,9 @@ impl Synchronisation<'_> {
 
         self.store_arrived().await?;
 
-        // The counts of refused, unavailable and invalid events are not saved, so a possible gap stands in for them after a
-        // restart. The refused events in `retried` do not count, because a client saves their ids and sends them again.
+        // The counts of refused, unavailable and invalid events are not saved, so a possible gap stands in for them
+        // after a restart. The refused events in `retried` do not count, because a client saves their ids and sends
+        // them again.
         let mut possible_gaps = self.state.catch_up.possible_gaps.clone();
         let retried = if self.mode.is_client() {
             self.state.uploads_to_retry()
@@ -199,7 +200,8 @@ impl Synchronisation<'_> {
             .refused_events()
             .saturating_sub(retried.len() as u64);
         let left_out = refused + self.state.status.figures.unavailable + self.state.status.figures.invalid;
-        // A mirror finds the downloads that were declined as private again in its next pass, but a one-shot sync has only one.
+        // A mirror finds the downloads that were declined as private again in its next pass, but a one-shot sync has
+        // only one.
         let has_declined = !is_continuous && self.state.status.declined.contains_key(DECLINED_AS_PRIVATE);
         // Without tasks, a restart begins with a new pass, which finds all these events again, so there is no gap. A
         // client does not begin with such a pass.

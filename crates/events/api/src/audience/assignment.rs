@@ -312,7 +312,8 @@ impl Assignment {
         references(&self.batch[index])
     }
 
-    /// Sets the audience of the batch's unassigned children of the id or address `target`, and returns their references.
+    /// Sets the audience of the batch's unassigned children of the id or address `target`, and returns their
+    /// references.
     fn assign_children(&mut self, target: &str, room: &str, arrival: Arrival) -> Vec<Reference> {
         let mut references = Vec::new();
         for index in self.batch_children.remove(target).unwrap_or_default() {

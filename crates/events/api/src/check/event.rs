@@ -24,8 +24,8 @@ pub struct Examined {
     /// The columns that are stored next to the JSON in the event's own row. They have the form of an index row, so that
     /// they can be compared like one.
     pub stored_row: IndexRow,
-    /// The rows that the event should have, computed from its JSON: its index rows, and the expected value of `stored_row`.
-    /// `None` if the JSON is damaged.
+    /// The rows that the event should have, computed from its JSON: its index rows, and the expected value of
+    /// `stored_row`. `None` if the JSON is damaged.
     pub rows: Option<Vec<IndexRow>>,
     /// The problems found so far, each with the part of the store that it concerns and a message for the operator.
     pub problems: Vec<(Part, String)>,

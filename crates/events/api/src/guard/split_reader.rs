@@ -159,8 +159,8 @@ impl<'s> SplitReader<'s> {
         Ok(outline)
     }
 
-    /// Answers one message of a reconciliation. The store has precomputed sums for the public events, but each step must
-    /// read the times and ids of all visible events of rooms. Returns `None` if those are more than `most`.
+    /// Answers one message of a reconciliation. The store has precomputed sums for the public events, but each step
+    /// must read the times and ids of all visible events of rooms. Returns `None` if those are more than `most`.
     pub(super) async fn reconcile(self, step: Reconcile, most: usize) -> Result<Option<Answer>, Error> {
         let mut items = Vec::new();
         let mut pager = Pager::new(Query::new([step.filter()]));

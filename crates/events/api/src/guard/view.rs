@@ -4,8 +4,8 @@
 //! change.
 //!
 //! Counts, outlines and reconciliations have a fast path for a guard that hides only events of rooms: see
-//! [`SplitReader`]. Where that does not suit, as for a filter with a limit or a search, every matching event is read and
-//! tested.
+//! [`SplitReader`]. Where that does not suit, as for a filter with a limit or a search, every matching event is read
+//! and tested.
 
 use std::{
     fmt,

@@ -7,8 +7,8 @@
 //!    write may have come between two snapshots.
 //! 2. `incomplete` and `stray` examine each suspect again in one transaction, and repair it if asked to.
 //!
-//! An event's *own row* presents the derived columns of the table `events` as an [`IndexRow`], so that they are compared
-//! like an index row.
+//! An event's *own row* presents the derived columns of the table `events` as an [`IndexRow`], so that they are
+//! compared like an index row.
 
 use std::{collections::HashMap, sync::Arc};
 

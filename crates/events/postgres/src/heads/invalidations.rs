@@ -6,7 +6,6 @@ use esker_events_api::{
     Accepted, Change,
     keys::{Key, Secret, id_order},
 };
-use esker_nostr::EventFields as _;
 
 use super::{CacheMiss, Head, HeadRequest, Path, StoreVersion};
 

@@ -1,7 +1,7 @@
 //! The first step of a round: plans each filter's index scans, and executes them in the head cache or on the server.
 //!
-//! The scans that the server executes share one statement. Each reports where it stopped, so that the round knows how far
-//! its candidates are complete.
+//! The scans that the server executes share one statement. Each reports where it stopped, so that the round knows how
+//! far its candidates are complete.
 
 use std::cmp::Reverse;
 

@@ -1,7 +1,7 @@
 //! Counts the index rows of one filter on the server, without transferring them (STORE-C03).
 //!
-//! An index has authors under short hashes, which two authors may share. One [unproven](super::index_only) row makes the
-//! count unusable, and the caller then reads the matching events instead.
+//! An index has authors under short hashes, which two authors may share. One [unproven](super::index_only) row makes
+//! the count unusable, and the caller then reads the matching events instead.
 
 use esker_db_postgres::Error;
 use esker_events_api::audience::Half;

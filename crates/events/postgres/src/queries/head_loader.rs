@@ -1,7 +1,7 @@
 //! Serves scans from the [head cache](crate::heads), and loads the heads that are missing or too short.
 //!
-//! A [`HeadRequest`] for 100 authors and 2 kinds has 200 paths. A head's *depth* is the number of keys that are read for
-//! it.
+//! A [`HeadRequest`] for 100 authors and 2 kinds has 200 paths. A head's *depth* is the number of keys that are read
+//! for it.
 //!
 //! Other processes write too, so every statement in this file also returns the [`StoreVersion`]. The cache follows the
 //! change log to learn which heads are stale, and its result is used only once it has reached the server's version. The
@@ -54,8 +54,8 @@ const LONGEST_TEXT: usize = 128 << 10;
 /// bypasses it.
 const MAX_CHANGES: i64 = 64;
 
-/// The columns of the statement in [`read`], which returns one row for each [`HeadRead`]. From `KEYS` on, they are arrays
-/// with one element for each key.
+/// The columns of the statement in [`read`], which returns one row for each [`HeadRead`]. From `KEYS` on, they are
+/// arrays with one element for each key.
 mod column {
     pub(super) const GENERATION: usize = 1;
     pub(super) const OFFSET: usize = 2;

@@ -1,12 +1,12 @@
-//! Finds one filter's matches in index rows, without reading most of its events (STORE-C03). This serves counts and other
-//! results that need only an [`Outline`].
+//! Finds one filter's matches in index rows, without reading most of its events (STORE-C03). This serves counts and
+//! other results that need only an [`Outline`].
 //!
 //! An index row is *proven* if the row alone shows that its event matches the filter and is visible to the reader. The
 //! event of an unproven row is fetched and compared with the filter. For example, the row of a *private* kind is
 //! unproven, because only the event's author and recipients may see it.
 //!
-//! Only whole ids can order two events with the same [sort key](crate::heads::SortKey), so this file stops before such a
-//! pair, and leaves it to an ordinary query, which reads whole events.
+//! Only whole ids can order two events with the same [sort key](crate::heads::SortKey), so this file stops before such
+//! a pair, and leaves it to an ordinary query, which reads whole events.
 
 use esker_db_postgres::Error;
 use esker_events_api::{
@@ -40,8 +40,8 @@ const AUTHOR: &str = "FROM 84 FOR 64";
 
 struct ScannedRow {
     key: Key,
-    /// The bytes that the outline needs besides the key: the rest of the id, the author, or none. `None` for an unproven
-    /// row.
+    /// The bytes that the outline needs besides the key: the rest of the id, the author, or none. `None` for an
+    /// unproven row.
     proof: Option<Vec<u8>>,
 }
 

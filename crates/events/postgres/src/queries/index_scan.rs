@@ -6,11 +6,11 @@
 //! The statements leave the planner no choice of index: every path is a lateral subquery with a limit, and
 //! only one index has its columns and its order. `query_plans.rs` tests this.
 //!
-//! An index stores [lookup keys](esker_events_api::keys), which may collide. So a row is only a candidate until its event
-//! is read.
+//! An index stores [lookup keys](esker_events_api::keys), which may collide. So a row is only a candidate until its
+//! event is read.
 //!
-//! This file builds the queries for the newest rows and for their number. `feed.rs` has an alternative for many authors,
-//! and `proofs.rs` the queries that need no events.
+//! This file builds the queries for the newest rows and for their number. `feed.rs` has an alternative for many
+//! authors, and `proofs.rs` the queries that need no events.
 //!
 //! In the SQL, `p` is a path, `x` a row of the table, and `w` a row that was found. `OFFSET 0` keeps the planner from
 //! merging a subquery with the outer conditions.

@@ -12,8 +12,8 @@
 //!
 //! Tags are indexed in two tables: `event_lists` has those of replaceable events, and `event_tags` all others.
 //!
-//! Different values may have the same [lookup key](keys), so a scan yields only candidates, and each is compared with the
-//! filter (STORE-F06).
+//! Different values may have the same [lookup key](keys), so a scan yields only candidates, and each is compared with
+//! the filter (STORE-F06).
 
 use esker_events_api::{
     Address,

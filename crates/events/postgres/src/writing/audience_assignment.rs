@@ -39,7 +39,7 @@ impl SharedState {
         turn.commit().await
     }
 
-    /// Merges the [spans](sums) that have become short, because their events have moved into rooms.
+    /// Merges the [spans](esker_events_api::sums) that have become short, because their events have moved into rooms.
     pub(crate) async fn join_sums(&self) -> Result<(), Error> {
         let mut turn = self.turn().await?;
         crate::sums::join(&mut turn.transaction).await?;

@@ -3,8 +3,8 @@
 //! A write collects its added and removed events in a [`Batch`], in memory. [`Batch::statement`] then builds one SQL
 //! statement that updates all tables, so that the write needs one round trip.
 //!
-//! The transaction holds the write lock, so the batch assigns the offsets itself: each added, removed or ephemeral event
-//! takes the next one.
+//! The transaction holds the write lock, so the batch assigns the offsets itself: each added, removed or ephemeral
+//! event takes the next one.
 
 mod statement;
 

@@ -1,7 +1,7 @@
 //! A write turn that a caller keeps open over several method calls (STORE-T01).
 //!
-//! The caller owns the transaction of the [`WriteTurn`], so that the job queues can write in it too. It [lends](Lent) the
-//! transaction to each method. At the end, the caller commits the transaction, and then calls `committed`.
+//! The caller owns the transaction of the [`WriteTurn`], so that the job queues can write in it too. It [lends](Lent)
+//! the transaction to each method. At the end, the caller commits the transaction, and then calls `committed`.
 //!
 //! A turn collects its changes in memory, as a *batch*. A method that changes events *resumes* the turn by attaching
 //! the lent transaction. It then *pauses* the turn by writing the batch and detaching the transaction again.

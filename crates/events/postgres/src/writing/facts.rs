@@ -81,8 +81,8 @@ impl FactsQuery {
 pub(crate) struct FetchedFacts {
     /// The stored events, with their `seq`.
     pub(crate) stored: Vec<(i64, Arc<Event>)>,
-    /// The requests that are known only by their index rows, and that still keep events out. These are damaged requests,
-    /// and requests to vanish that were honoured when the store had another relay URL.
+    /// The requests that are known only by their index rows, and that still keep events out. These are damaged
+    /// requests, and requests to vanish that were honoured when the store had another relay URL.
     pub(crate) unreadable: Vec<UnreadableRequest>,
 }
 

@@ -31,8 +31,8 @@ pub(crate) struct Insert {
 /// An event's weight is 1, plus its JSON's length divided by this, so that batches of large events stay small.
 const BYTES_PER_WEIGHT: usize = 8 << 10;
 
-/// Each insert adds its id to the stored sum of a [span](sums). Most new events belong to the newest span. From this many
-/// events on, a round trip to find that span is cheaper than a search for each event.
+/// Each insert adds its id to the stored sum of a [span](sums). Most new events belong to the newest span. From this
+/// many events on, a round trip to find that span is cheaper than a search for each event.
 const LARGE_BATCH: usize = 32;
 
 impl Call for Insert {

@@ -4,8 +4,8 @@
 //! numbered tables of [`IndexRow`]s, so two structures are presented as further tables:
 //!
 //! - `EVENT_ROW` stands for the columns `kind` and `expires` of `esker_events`.
-//! - `BY_TAG` stands for the [tag index](crate::tag_index), whose own type of row is [`Row`]. Rows that were not flushed
-//!   when the check began are left out, because they may reach the file at any time.
+//! - `BY_TAG` stands for the [tag index](crate::tag_index), whose own type of row is [`Row`]. Rows that were not
+//!   flushed when the check began are left out, because they may reach the file at any time.
 
 use std::sync::Arc;
 
@@ -257,7 +257,8 @@ impl ExpectedRows {
         mut rows: Vec<IndexRow>,
         repair: bool,
     ) -> Result<Vec<IndexRow>, DatabaseError> {
-        // The tag rows of a removed event rightly stay in their segments until a compaction. `removed` lists those events.
+        // The tag rows of a removed event rightly stay in their segments until a compaction. `removed` lists those
+        // events.
         let mut removed = Removed::new(sql, newest_offset(sql)?);
         let segments = Segments::read(sql, &self.segments)?;
 
@@ -296,9 +297,9 @@ impl ExpectedRows {
                 if is_stray {
                     stray.push(*row);
 
-                    // A tag row is identified by its tag, kind and sort key. A compaction keeps one row of each identity,
-                    // so it may have dropped the right row in favour of this stray one. The repair adds the right row
-                    // again.
+                    // A tag row is identified by its tag, kind and sort key. A compaction keeps one row of each
+                    // identity, so it may have dropped the right row in favour of this stray one. The repair adds the
+                    // right row again.
                     let identity = |row: &IndexRow| (row.table, Row::of_index_row(row).at_most());
                     replacements.extend(
                         expected

@@ -1,8 +1,9 @@
-//! The part of the store's integrity check that concerns the tag index. `check_segments` verifies its structure. `next`,
-//! `exists` and `find` let the rest of the check read it like an ordinary table, and compare its rows with the events.
+//! The part of the store's integrity check that concerns the tag index. `check_segments` verifies its structure.
+//! `next`, `exists` and `find` let the rest of the check read it like an ordinary table, and compare its rows with the
+//! events.
 //!
-//! An [`IndexRow`] is a [`Row`] in the check's generic form. The rows of a removed event stay until segments are merged, and
-//! [`Removed`] lists those events.
+//! An [`IndexRow`] is a [`Row`] in the check's generic form. The rows of a removed event stay until segments are
+//! merged, and [`Removed`] lists those events.
 
 use esker_db_sqlite::{Error as DatabaseError, rusqlite::Connection};
 use esker_events_api::{
@@ -27,8 +28,8 @@ use crate::{
 const PAGE: usize = 5_000;
 
 impl SqliteStore {
-    /// Checks that the segments can be read, and passes each fault to `report` with `found`. With `repair`, it deletes the
-    /// data whose segment is lost (*orphans*), and rewrites the damaged shards from their readable rows.
+    /// Checks that the segments can be read, and passes each fault to `report` with `found`. With `repair`, it deletes
+    /// the data whose segment is lost (*orphans*), and rewrites the damaged shards from their readable rows.
     ///
     /// Returns `false` if it has found damage and not repaired it.
     pub(super) async fn check_segments(&self, repair: bool, report: Reporter<'_>) -> Result<bool, Error> {

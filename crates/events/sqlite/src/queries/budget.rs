@@ -1,8 +1,8 @@
 //! Executes each query within its time budget (STORE-K05). A cheap query starts on its caller's thread, which
 //! saves two thread switches, and moves to a reader's thread if it takes too long.
 //!
-//! The *budget* limits the time of all pages of a query together, and `page_time` that of one page. A query that exceeds
-//! its budget fails, whereas a page that runs out of time ends early.
+//! The *budget* limits the time of all pages of a query together, and `page_time` that of one page. A query that
+//! exceeds its budget fails, whereas a page that runs out of time ends early.
 //!
 //! A *part* is one stretch of a page, in one snapshot on one thread. Only the first part may run on the caller's
 //! thread, as a *short read*. `SqliteStore::short_read` is the time that this part may take, and zero forbids it. Later

@@ -17,8 +17,8 @@
 //!
 //! [`look_up`](super::lookup::look_up) serves the first three rows of the table, and [`plan`] the others.
 //!
-//! A snapshot is *too old* for the memtable if that has dropped rows which the snapshot does not see in the file yet. The
-//! query must then continue in a newer snapshot.
+//! A snapshot is *too old* for the memtable if that has dropped rows which the snapshot does not see in the file yet.
+//! The query must then continue in a newer snapshot.
 
 use std::borrow::Cow;
 

@@ -1,7 +1,7 @@
 //! Decides from an index row alone that its event matches a filter, so that a count need not read it (STORE-C03).
 //!
-//! An author's key in the index is only 64 bits of the public key, so a row's [`Mark`] must agree too. A row that proves
-//! nothing may still match, but its event must be read.
+//! An author's key in the index is only 64 bits of the public key, so a row's [`Mark`] must agree too. A row that
+//! proves nothing may still match, but its event must be read.
 
 use esker_nostr::Filter;
 

@@ -128,8 +128,8 @@ fn hidden_items(
         }
     }
 
-    // Execute each request's query, and hide the matches that the request removes. `as_of` excludes the events that were
-    // stored after the request.
+    // Execute each request's query, and hide the matches that the request removes. `as_of` excludes the events that
+    // were stored after the request.
     for request in UnfinishedVanish::all(sql)? {
         let query = request.query();
         let mut progress = Progress {

@@ -1,7 +1,7 @@
 //! Packs the sorted rows of the tag index into blocks, and reads them back. This is part of the file format.
 //!
-//! A block is a blob of [`Row`]s that fits into one page of the database. Only rows under an author have the rest of the
-//! id. Other rows have `NO_REST`, which is not stored.
+//! A block is a blob of [`Row`]s that fits into one page of the database. Only rows under an author have the rest of
+//! the id. Other rows have `NO_REST`, which is not stored.
 //!
 //! A block has rows in descending order, in a group for each tag and kind:
 //!

@@ -2,10 +2,10 @@
 //!
 //! The SQL calls a shard `slice`. A [part](mod@part) is the piece of a segment that one write adds.
 //!
-//! A *merge* (`Compaction`) combines several input segments into one output segment, and drops the rows of removed events. It
-//! proceeds in *steps*, each of which writes one part. Its progress is stored, so a large merge can span transactions,
-//! and any process may take the next step. Readers use the inputs until the output is complete. Then the inputs are
-//! obsolete, and their blocks are deleted as later parts need the space.
+//! A *merge* (`Compaction`) combines several input segments into one output segment, and drops the rows of removed
+//! events. It proceeds in *steps*, each of which writes one part. Its progress is stored, so a large merge can span
+//! transactions, and any process may take the next step. Readers use the inputs until the output is complete. Then the
+//! inputs are obsolete, and their blocks are deleted as later parts need the space.
 //!
 //! Work is measured in rows, and is done in three ways:
 //!
@@ -75,7 +75,8 @@ pub(super) enum MaintenanceTask {
         shard: usize,
         policy: CompactionStrategy,
     },
-    /// All segments are to be merged into one, which drops the rows of removed events. A merge that has begun ends first.
+    /// All segments are to be merged into one, which drops the rows of removed events. A merge that has begun ends
+    /// first.
     Purge { shard: usize },
     /// The segment is obsolete, and its blocks are to be deleted.
     Delete { segment: i64 },
@@ -88,8 +89,8 @@ pub(crate) struct Compactor<'c> {
     cache: &'c SegmentCache,
     /// The bitmap of removed events, whose rows are dropped.
     removed: Removed<'c>,
-    /// The newest offset in the store's log of events and removals. A new segment records it as `clean_to`: the segment has no
-    /// rows of events that were removed by then.
+    /// The newest offset in the store's log of events and removals. A new segment records it as `clean_to`: the segment
+    /// has no rows of events that were removed by then.
     newest: i64,
     /// The time in unix seconds, which a new segment records as `began`.
     now: i64,
@@ -173,7 +174,8 @@ impl<'c> Compactor<'c> {
             .execute("UPDATE esker_tag_runs SET slice = -1 WHERE slice = ?1", [shard])?;
         for (part, state) in parts {
             let mut rows = Vec::new();
-            // Only live segments are copied. No valid part has more than `PART_ROWS` blocks, so that bounds a damaged one.
+            // Only live segments are copied. No valid part has more than `PART_ROWS` blocks, so that bounds a damaged
+            // one.
             for block in part
                 .blocks
                 .clone()
@@ -342,8 +344,8 @@ impl<'c> Compactor<'c> {
         Ok(segments)
     }
 
-    /// Creates an empty segment in the state `Building`, and returns its number. The column `newest` is the latest time of
-    /// any row in the segment, so it starts at the minimum.
+    /// Creates an empty segment in the state `Building`, and returns its number. The column `newest` is the latest time
+    /// of any row in the segment, so it starts at the minimum.
     fn create(&self, shard: usize) -> Result<i64, Error> {
         self.sql
             .prepare_cached("INSERT INTO esker_tag_runs (slice, state, rows, began, clean_to, newest) VALUES (?1, 'building', 0, ?2, ?3, ?4)")?
@@ -401,8 +403,8 @@ impl<'c> Compactor<'c> {
     /// deleted block too, so reusing it in the same transaction saves a write. The newest blocks are deleted first,
     /// because the WAL may have their pages already.
     fn append(&self, segment: i64, packed: PartBuilder) -> Result<(), Error> {
-        // `slice >= 0` skips the segments that `rewrite` has moved aside. The unary plus keeps SQLite from using the index
-        // by slice, through which it would read all segments.
+        // `slice >= 0` skips the segments that `rewrite` has moved aside. The unary plus keeps SQLite from using the
+        // index by slice, through which it would read all segments.
         let mut newest_obsolete = self.sql.prepare_cached(
             "SELECT run FROM esker_tag_runs WHERE state = 'obsolete' AND +slice >= 0 ORDER BY run DESC LIMIT 1",
         )?;

@@ -1,8 +1,9 @@
 //! Reads several segments of the tag index as one sequence in descending order: a k-way merge.
 //!
-//! A segment has its rows in descending order of tag, kind and [`Key`], so within a *group* (one tag and kind) the newest row
-//! comes first. A binary search of the [fences](FencePointer) in a part's [directory](BlockIndex) finds the first block
-//! that reaches down to a row: among blocks with the fences 80, 50 and 20, a search for 60 begins in the second.
+//! A segment has its rows in descending order of tag, kind and [`Key`], so within a *group* (one tag and kind) the
+//! newest row comes first. A binary search of the [fences](FencePointer) in a part's [directory](BlockIndex) finds the
+//! first block that reaches down to a row: among blocks with the fences 80, 50 and 20, a search for 60 begins in the
+//! second.
 //!
 //! The cursor's position is its `ceiling`. Returning a row or seeking only lowers the ceiling, and the next read
 //! advances the sources that are above it.
@@ -128,7 +129,8 @@ impl<'c> MergeIterator<'c> {
     /// Returns the highest row that is not above the ceiling, and moves the ceiling below it.
     ///
     /// Without `is_lazy`, it first starts all unread sources. With it, they stay unread while the highest current row
-    /// is in the ceiling's group and newer than all of their rows. A query for the newest events then skips old segments.
+    /// is in the ceiling's group and newer than all of their rows. A query for the newest events then skips old
+    /// segments.
     fn next_row(&mut self, is_lazy: bool) -> Result<Option<Row>, Error> {
         let Some(ceiling) = self.ceiling.filter(|ceiling| ceiling.tag >= self.last_tag) else {
             return Ok(None);

@@ -1,7 +1,7 @@
 //! Checks that the tag index can be searched (STORE-K06), and repairs some kinds of damage.
 //!
-//! A look-up trusts a part's Bloom filter, its fence pointers, and the newest event time that is recorded for the segment. If
-//! any is wrong, it silently misses rows.
+//! A look-up trusts a part's Bloom filter, its fence pointers, and the newest event time that is recorded for the
+//! segment. If any is wrong, it silently misses rows.
 
 use esker_db_sqlite::{
     Error,
@@ -78,8 +78,8 @@ fn sound_rows(sql: &Connection, part: &Part) -> Result<Option<Vec<Row>>, Error> 
     Ok(Some(rows).filter(|rows| fences_match && rows.iter().all(|row| directory.may_have(row.tag))))
 }
 
-/// Returns `true` if a part names a segment that does not exist. A new segment could get that number, and so inherit the
-/// part.
+/// Returns `true` if a part names a segment that does not exist. A new segment could get that number, and so inherit
+/// the part.
 pub(crate) fn has_orphans(sql: &Connection) -> Result<bool, Error> {
     Ok(sql
         .prepare("SELECT 1 FROM esker_tag_parts WHERE run NOT IN (SELECT run FROM esker_tag_runs)")?
@@ -91,8 +91,8 @@ pub(crate) fn delete_orphans(sql: &Connection) -> Result<(), Error> {
     Ok(sql.execute_batch(ORPHANS)?)
 }
 
-/// Unmarks a stored event that is wrongly marked as removed. Unfinished merges begin again, because they may have dropped
-/// its rows already.
+/// Unmarks a stored event that is wrongly marked as removed. Unfinished merges begin again, because they may have
+/// dropped its rows already.
 pub(crate) fn keep_rows(sql: &Connection, seq: i64) -> Result<(), Error> {
     // Discard each half-built segment with the position of its merge (`rest`), and detach the input segments from it
     // (`output`).

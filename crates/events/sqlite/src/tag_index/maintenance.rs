@@ -1,8 +1,8 @@
 //! Background compaction of the tag index: finishes merges, and purges the rows of removed events
 //! (STORE-K10).
 //!
-//! A *purge* merges all segments of a shard, because the rows of a removed event stay until a merge drops them. A segment
-//! records the time at which it `began`, and `clean_to`, the offset up to which it reflects removals.
+//! A *purge* merges all segments of a shard, because the rows of a removed event stay until a merge drops them. A
+//! segment records the time at which it `began`, and `clean_to`, the offset up to which it reflects removals.
 //!
 //! This work is done at the end of a bulk load, and in each sweep.
 

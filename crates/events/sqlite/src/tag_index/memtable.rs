@@ -1,7 +1,7 @@
 //! The data structures of the memtable. The fields that an event's rows share are stored once, in [`Events`].
 //!
-//! The memtable has a hash table for each shard. Events enter it in the order of their offsets, which need not be that of
-//! their times.
+//! The memtable has a hash table for each shard. Events enter it in the order of their offsets, which need not be that
+//! of their times.
 
 use std::collections::{HashMap, VecDeque};
 

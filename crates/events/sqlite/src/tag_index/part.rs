@@ -1,9 +1,9 @@
 //! A part of a segment: the blocks that one write has added, and the directory that finds a row among them. This
 //! is part of the file format.
 //!
-//! A [block] packs about a page of rows, and a part's blocks have consecutive numbers. The *directory*, [`BlockIndex`], has
-//! a Bloom filter of the part's tags, and a [fence](FencePointer) for each block, by which a binary search finds the block
-//! of a row.
+//! A [block] packs about a page of rows, and a part's blocks have consecutive numbers. The *directory*, [`BlockIndex`],
+//! has a Bloom filter of the part's tags, and a [fence](FencePointer) for each block, by which a binary search finds
+//! the block of a row.
 
 use std::ops::Range;
 

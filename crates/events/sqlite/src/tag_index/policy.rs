@@ -1,7 +1,7 @@
 //! Decides which segments are merged, and when (STORE-K09).
 //!
-//! Compaction is size-tiered. Each flush adds a segment to its shard. More segments make queries slower, and more merges make
-//! writes slower.
+//! Compaction is size-tiered. Each flush adds a segment to its shard. More segments make queries slower, and more
+//! merges make writes slower.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
@@ -21,11 +21,11 @@ pub(super) enum CompactionStrategy {
 }
 
 impl CompactionStrategy {
-    /// Returns how many of a shard's smallest segments should be merged into one, or 0 if no merge is due. `sizes` has the
-    /// number of rows of each segment, in ascending order.
+    /// Returns how many of a shard's smallest segments should be merged into one, or 0 if no merge is due. `sizes` has
+    /// the number of rows of each segment, in ascending order.
     ///
-    /// For example, with a ratio of 1 and sizes of 10, 10, 15 and 100, the first three segments are merged: 15 is at most
-    /// 10 + 10, but 100 is more than 10 + 10 + 15.
+    /// For example, with a ratio of 1 and sizes of 10, 10, 15 and 100, the first three segments are merged: 15 is at
+    /// most 10 + 10, but 100 is more than 10 + 10 + 15.
     pub(super) fn due(self, shard: usize, sizes: impl Iterator<Item = usize>) -> usize {
         let divisor = match self {
             Self::Lazy => 20,

@@ -1,7 +1,7 @@
 //! A bitmap of the removed events, with one bit for each offset in the change log (`seq`).
 //!
-//! Segments never change. So removing an event only sets its bit, and queries skip the rows of such events until a merge
-//! drops them.
+//! Segments never change. So removing an event only sets its bit, and queries skip the rows of such events until a
+//! merge drops them.
 //!
 //! The bitmap is stored in *pages* of `BYTES` bytes, each a row of `esker_removed_events`.
 

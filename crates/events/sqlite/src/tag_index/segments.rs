@@ -1,7 +1,7 @@
 //! Reads the rows that the tag index has on disk, and caches what is needed to locate them.
 //!
-//! A segment is *live* if it is complete and has not been merged into another segment. Readers merge all live segments of a shard,
-//! and the [unpacked](super::unpacked) rows of an older file format, which belong to no segment.
+//! A segment is *live* if it is complete and has not been merged into another segment. Readers merge all live segments
+//! of a shard, and the [unpacked](super::unpacked) rows of an older file format, which belong to no segment.
 
 use std::{
     cmp::Reverse,

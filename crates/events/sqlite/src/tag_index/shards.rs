@@ -1,7 +1,7 @@
 //! The shards of the tag index: equal ranges of its keys. The tables call a shard `slice`.
 //!
-//! The shards are flushed in rotation. The one row of `esker_event_store` keeps the state of all shards, as blobs with a
-//! big-endian `i64` for each shard.
+//! The shards are flushed in rotation. The one row of `esker_event_store` keeps the state of all shards, as blobs with
+//! a big-endian `i64` for each shard.
 
 use esker_db_sqlite::{
     Error,
@@ -44,7 +44,8 @@ pub(crate) struct Shards {
     pub(crate) stamps: Box<[i64]>,
     /// The number of flushes so far.
     pub(crate) flushes: u64,
-    /// True if the table of an older file format still has index rows, which are not packed into segments (`unpacked.rs`).
+    /// True if the table of an older file format still has index rows, which are not packed into segments
+    /// (`unpacked.rs`).
     pub(crate) has_unpacked: bool,
 }
 

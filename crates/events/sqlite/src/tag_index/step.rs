@@ -48,8 +48,8 @@ impl Compaction {
         self.first == other.first && self.identity() == other.identity()
     }
 
-    /// Returns numbers that identify this merge. A segment's number may be used again, so they include the `stamp` of each
-    /// input part, which is a random id.
+    /// Returns numbers that identify this merge. A segment's number may be used again, so they include the `stamp` of
+    /// each input part, which is a random id.
     pub(super) fn identity(&self) -> Vec<i64> {
         let parts = self.inputs.iter().flat_map(|segment| &**segment);
         parts.map(|part| part.stamp).chain([self.output]).collect()

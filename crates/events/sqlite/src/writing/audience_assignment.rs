@@ -1,5 +1,5 @@
-//! Gives each event of a batch of inserts its audience (STORE-A01 to A03). [`Assignment`] makes the decisions and does no
-//! I/O. This file makes the lookups that it asks for, and writes its result.
+//! Gives each event of a batch of inserts its audience (STORE-A01 to A03). [`Assignment`] makes the decisions and does
+//! no I/O. This file makes the lookups that it asks for, and writes its result.
 //!
 //! Held replies are in the rooms' half of the tag index. A lookup from `public_since` on skips that half.
 

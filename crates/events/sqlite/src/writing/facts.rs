@@ -1,7 +1,8 @@
 //! Looks up the facts that admission needs, one by one (see `esker_events_api::facts`).
 //!
-//! Index keys can collide, so each lookup reads the events to confirm. Addresses and requests have index tables of their
-//! own. Ids and tags are in the tag index, whose rows have an event's [indexed time](esker_events_api::audience::indexed_time).
+//! Index keys can collide, so each lookup reads the events to confirm. Addresses and requests have index tables of
+//! their own. Ids and tags are in the tag index, whose rows have an event's [indexed
+//! time](esker_events_api::audience::indexed_time).
 //!
 //! A [vanished](Vanishing) event does not count as stored: `fetch` still returns it, but `Vanishing::stored` does not.
 //! Neither returns a damaged event.

@@ -28,8 +28,8 @@ impl CatchUp {
         let (current, waiting) = self.tasks.split_last_mut()?;
         current.is_new_addition = false;
 
-        // No addition goes ahead while the current task is failing, because its page would count as progress and reset the
-        // back-off.
+        // No addition goes ahead while the current task is failing, because its page would count as progress and reset
+        // the back-off.
         let may_go_ahead = !self.has_served_addition && self.attempts.taken() == 0;
         let index = waiting
             .iter()

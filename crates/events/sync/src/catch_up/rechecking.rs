@@ -1,8 +1,8 @@
 //! Distinguishes the events that a relay withholds from those that it removed after listing them (RELAY-47).
 //!
-//! If the relay listed an event in a reconciliation, but did not send it on request, the status counts it as unavailable.
-//! The task is then reconciled a second time. If the relay no longer lists the event, it has removed it, and nothing is
-//! missing. The filter must be the same as before: the relay strfry, for example, lists private events
+//! If the relay listed an event in a reconciliation, but did not send it on request, the status counts it as
+//! unavailable. The task is then reconciled a second time. If the relay no longer lists the event, it has removed it,
+//! and nothing is missing. The filter must be the same as before: the relay strfry, for example, lists private events
 //! for a range of time, but not for their ids.
 //!
 //! A relay may cap its set, and keep only the newest events in it. An event that is absent from a capped set may

@@ -61,7 +61,8 @@ impl Synchronisation<'_> {
         }
     }
 
-    /// Notes a possible gap if a task asks for private events, and the relay has asked for a key that is not their user's.
+    /// Notes a possible gap if a task asks for private events, and the relay has asked for a key that is not their
+    /// user's.
     pub(super) fn check_for_missing_key(&mut self, task: &Task) {
         let Filter {
             kinds, authors, tags, ..

@@ -1,5 +1,5 @@
-//! Finds out whether another relay that hosts no rooms has a copy of a room's events. If it has, a downloaded reply whose
-//! parent is missing may belong to that room, and counts as private (RELAY-222).
+//! Finds out whether another relay that hosts no rooms has a copy of a room's events. If it has, a downloaded reply
+//! whose parent is missing may belong to that room, and counts as private (RELAY-222).
 //!
 //! A room's event has an `h` tag. No filter selects that tag regardless of its value, so the relay's newest events
 //! are read until one has it. The search runs for each downloaded batch that needs the check. A full search, once

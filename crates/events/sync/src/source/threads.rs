@@ -1,5 +1,5 @@
-//! Decides which downloaded events may belong to a private room, by following their threads upwards (RELAY-196). A reply
-//! inherits the room of its ancestors.
+//! Decides which downloaded events may belong to a private room, by following their threads upwards (RELAY-196). A
+//! reply inherits the room of its ancestors.
 //!
 //! The search first collects the suspects' ancestors level by level, from the batch, the store and the relay. It then
 //! spreads "private" down from each event of a room, and from each ancestor that could not be checked.
@@ -52,7 +52,8 @@ struct ThreadGraph {
     found: HashSet<Reference>,
     /// The events of rooms, and the references that could not be looked up.
     private: HashSet<Reference>,
-    /// Pairs of an event and one of its parents. The event counts as private if it is an orphan: if that parent is not found.
+    /// Pairs of an event and one of its parents. The event counts as private if it is an orphan: if that parent is not
+    /// found.
     required_parents: Vec<(EventId, Reference)>,
     /// True if every orphan counts as private. Otherwise an orphan does so only if its `k` or `K` tag says that its
     /// parent has a kind that rooms use.

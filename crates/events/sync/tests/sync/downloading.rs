@@ -1,4 +1,4 @@
-//! Single runs that get events from relays with limits and faults.
+//! One-shot syncs that get events from relays with limits and faults.
 
 use std::time::Duration;
 

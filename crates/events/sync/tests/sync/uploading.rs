@@ -1,4 +1,4 @@
-//! Single runs that send events to relays with limits and faults.
+//! One-shot syncs that send events to relays with limits and faults.
 
 use esker_events_sync::Direction::{Both, Up};
 use esker_nostr::{Filter, Keys};
