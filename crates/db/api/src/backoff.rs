@@ -12,8 +12,7 @@ use crate::random::random;
 pub struct Backoff {
     first: Duration,
     longest: Duration,
-    /// The number of pauses since the last reset.
-    taken: u32,
+    pauses_since_reset: u32,
 }
 
 impl Backoff {
@@ -22,15 +21,15 @@ impl Backoff {
         Self {
             first,
             longest,
-            taken: 0,
+            pauses_since_reset: 0,
         }
     }
 
     /// Returns the length of the next pause.
     pub fn pause(&mut self) -> Duration {
         // 31 is the largest shift that fits the `u32` factor.
-        let step = self.first.saturating_mul(1 << self.taken.min(31));
-        self.taken = self.taken.saturating_add(1);
+        let step = self.first.saturating_mul(1 << self.pauses_since_reset.min(31));
+        self.pauses_since_reset = self.pauses_since_reset.saturating_add(1);
         step.min(self.longest).mul_f64(0.5 + random(Rng::f64) / 2.0)
     }
 
@@ -41,12 +40,12 @@ impl Backoff {
 
     /// The number of pauses since the last reset.
     pub fn taken(&self) -> u32 {
-        self.taken
+        self.pauses_since_reset
     }
 
     /// Starts again with the shortest pause.
     pub fn reset(&mut self) {
-        self.taken = 0;
+        self.pauses_since_reset = 0;
     }
 }
 

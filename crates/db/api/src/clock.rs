@@ -21,9 +21,9 @@ pub struct Clock(Option<Arc<Mutex<ManualTime>>>);
 
 struct ManualTime {
     now: i64,
-    /// Each reading advances the time by a second.
-    ticks: bool,
-    /// The tasks in `sleep_until`. Each change of the time wakes all of them, and they check the time again.
+    advances_on_reads: bool,
+    /// The tasks in `sleep_until`. Each change of the time wakes all of them, and they check the
+    /// time again.
     sleepers: Vec<Waker>,
 }
 
@@ -37,7 +37,7 @@ impl Clock {
     pub fn manual(now: i64) -> Self {
         Self(Some(Arc::new(Mutex::new(ManualTime {
             now,
-            ticks: false,
+            advances_on_reads: false,
             sleepers: Vec::new(),
         }))))
     }
@@ -57,7 +57,7 @@ impl Clock {
     /// woken.
     pub fn advance_on_reads(&self) {
         if let Some(manual) = &self.0 {
-            lock(manual).ticks = true;
+            lock(manual).advances_on_reads = true;
         }
     }
 
@@ -67,7 +67,7 @@ impl Clock {
             Some(manual) => {
                 let mut manual = lock(manual);
                 let now = manual.now;
-                manual.now = now.saturating_add(i64::from(manual.ticks));
+                manual.now = now.saturating_add(i64::from(manual.advances_on_reads));
                 now
             }
             None => i64::try_from(since_epoch().as_secs()).unwrap_or(i64::MAX),

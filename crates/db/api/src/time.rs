@@ -1,6 +1,6 @@
 //! The one source of time for code that waits. It is the system's, unless the thread runs a simulation.
 //!
-//! A simulation is a test that supplies its own clocks and timers, so that it can repeat a run and skip the waits.
+//! A simulation is a test that supplies its own clocks and timers, so that it can repeat itself exactly and skip the waits.
 
 use std::{
     cell::Cell,

@@ -1,8 +1,7 @@
 //! The versions of a store's tables (DB-28).
 //!
-//! A *component* is a part of Esker with its own tables, such as events or coordination. Its `upgrades` are SQL
-//! scripts: the first leads from version 1 to 2, the second from 2 to 3. A program uses only tables of the version to
-//! which its upgrades lead.
+//! A component's `upgrades` are SQL scripts: the first leads from version 1 to 2, the second from 2
+//! to 3. A program uses only tables of the version to which its upgrades lead.
 
 use std::{cmp::Ordering, collections::BTreeMap};
 

@@ -74,19 +74,15 @@ struct HubState {
 /// The pending wakes of one receiver, merged into one.
 struct Mailbox {
     state: Mutex<MailboxState>,
-    /// The number of the last wake that came before this receiver. Wakes up to this number are not delivered.
-    last_before: i64,
+    skips_numbers_up_to: i64,
 }
 
 #[derive(Default)]
 struct MailboxState {
-    /// The receiver's channel was woken since the receiver last took a wake.
-    woken: bool,
-    /// Wakes may have been lost, so the receiver's next wake is `RECONNECTED`.
-    reconnected: bool,
+    has_pending_wake: bool,
+    may_have_lost_wakes: bool,
     closed: bool,
-    /// The task that waits for the next wake.
-    waiter: Option<Waker>,
+    waiting_task: Option<Waker>,
 }
 
 impl WakeHub {
@@ -104,7 +100,7 @@ impl WakeHub {
     pub fn listen_after(&self, channel: Channel, last: i64) -> WakeReceiver {
         let mailbox = Arc::new(Mailbox {
             state: Mutex::default(),
-            last_before: last,
+            skips_numbers_up_to: last,
         });
         {
             let mut hub = lock(&self.0);
@@ -145,15 +141,15 @@ impl WakeHub {
     pub fn wake_late(&self, channel: &Channel, number: i64) {
         let mailboxes = lock(&self.0).listeners.get(channel).cloned();
         let mailboxes = mailboxes.into_iter().flatten();
-        for mailbox in mailboxes.filter(|mailbox| number > mailbox.last_before) {
-            mailbox.change(|state| state.woken = true);
+        for mailbox in mailboxes.filter(|mailbox| number > mailbox.skips_numbers_up_to) {
+            mailbox.change(|state| state.has_pending_wake = true);
         }
     }
 
     /// Wakes all listeners because wakes may have been lost. Each receives [`RECONNECTED`].
     pub fn wake_all(&self) {
-        for mailbox in self.all() {
-            mailbox.change(|state| state.reconnected = true);
+        for mailbox in self.all_mailboxes() {
+            mailbox.change(|state| state.may_have_lost_wakes = true);
         }
     }
 
@@ -169,7 +165,7 @@ impl WakeHub {
         }
     }
 
-    fn all(&self) -> Vec<Arc<Mailbox>> {
+    fn all_mailboxes(&self) -> Vec<Arc<Mailbox>> {
         lock(&self.0).listeners.values().flatten().cloned().collect()
     }
 }
@@ -185,13 +181,13 @@ impl fmt::Debug for WakeHub {
 impl Mailbox {
     /// Changes the state, and wakes the waiting task after releasing the lock.
     fn change(&self, change: impl FnOnce(&mut MailboxState)) {
-        let waiter = {
+        let waiting_task = {
             let mut state = lock(&self.state);
             change(&mut state);
-            state.waiter.take()
+            state.waiting_task.take()
         };
-        if let Some(waiter) = waiter {
-            waiter.wake();
+        if let Some(waiting_task) = waiting_task {
+            waiting_task.wake();
         }
     }
 }
@@ -199,11 +195,11 @@ impl Mailbox {
 impl MailboxState {
     /// Takes the pending wake of this channel, if there is one. [`Closed`] after the last.
     fn take(&mut self, channel: &Channel) -> Result<Option<Wake>, Closed> {
-        let text = if std::mem::take(&mut self.reconnected) {
+        let text = if std::mem::take(&mut self.may_have_lost_wakes) {
             // It also means "read again", so one wake is enough.
-            self.woken = false;
+            self.has_pending_wake = false;
             RECONNECTED
-        } else if std::mem::take(&mut self.woken) {
+        } else if std::mem::take(&mut self.has_pending_wake) {
             channel.as_str()
         } else if self.closed {
             return Err(Closed);
@@ -250,7 +246,7 @@ impl WakeReceiver {
         match state.take(&self.channel) {
             Ok(Some(wake)) => Poll::Ready(Some(wake)),
             Ok(None) => {
-                state.waiter = Some(cx.waker().clone());
+                state.waiting_task = Some(cx.waker().clone());
                 Poll::Pending
             }
             Err(_) => Poll::Ready(None),

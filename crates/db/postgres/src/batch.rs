@@ -1,16 +1,14 @@
 //! Group commit: concurrent calls of one kind share a statement and a commit.
 //!
-//! A *call* is one caller's request, such as enqueueing a job, and its *answer* is the result that the caller gets.
-//! Each kind of call implements [`Call`]. A *held transaction* is one that an application keeps open across several
-//! calls.
+//! There is no timer. A [`Call`] starts a batch at once, unless [`Call::IN_FLIGHT`] batches are
+//! running. Then it queues in a [`Lane`], and the end of a batch starts the next one with the calls
+//! that have gathered.
 //!
-//! There is no timer. A call starts a batch at once, unless [`Call::IN_FLIGHT`] batches are running. Then it queues,
-//! and the end of a batch starts the next one with the calls that have gathered.
-//!
-//! A *lane* is such a queue. Normally there is only the shared lane. A call that needs a lock of a held transaction
-//! would stall its whole batch, so it moves to a lane named after what it waits for ([`Call::lane`]). Later calls with
-//! that name queue behind it. A named lane runs one batch at a time, and is removed when it is empty. Only a few
-//! lanes wait on the server, because each takes a connection there. The others ask again from time to time.
+//! Normally there is only the shared lane. A call that needs a lock of a held transaction would
+//! stall its whole batch, so it moves to a lane named after what it waits for ([`Call::lane`]).
+//! Later calls with that name queue behind it. A named lane runs one batch at a time, and is
+//! removed when it is empty. Only a few lanes wait on the server, because each takes a connection
+//! there. The others ask again from time to time.
 
 use std::{
     borrow::Cow,
@@ -34,7 +32,8 @@ use crate::{Database, Error, eager};
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
-/// A call that can share its commit with others of its kind.
+/// One caller's request, such as enqueueing a job, which can share its commit with others of its
+/// kind.
 pub trait Call: Send + Sync + Sized + 'static {
     /// The caller's result.
     type Answer: Send;
@@ -69,35 +68,34 @@ pub trait Call: Send + Sync + Sized + 'static {
 }
 
 /// Gathers calls of one kind into batches while earlier batches are under way.
-pub struct Batcher<C: Call>(Arc<Batches<C>>);
+pub struct Batcher<C: Call>(Arc<BatcherState<C>>);
 
-/// The state that a batcher shares with its running batches.
-struct Batches<C: Call> {
+struct BatcherState<C: Call> {
     database: Database,
     lanes: Mutex<Lanes<C>>,
 }
 
 struct Lanes<C: Call> {
-    /// All calls except those that wait for a held transaction.
     shared: Lane<C>,
     /// The calls that wait for a held transaction, by the name of their lane.
     held: HashMap<String, Lane<C>>,
 }
 
+/// `None` stands for the shared lane.
+type LaneName = Option<String>;
+
+/// A queue of calls that wait for a batch.
 struct Lane<C: Call> {
     /// Limits the calls that wait for a batch.
     capacity: Arc<Semaphore>,
     /// Each call holds a permit of `capacity` until its batch starts, unless it came from another lane.
     waiting: VecDeque<(SubmittedCall<C>, Option<OwnedSemaphorePermit>)>,
-    /// The number of this lane's batches that are running.
-    in_flight: usize,
-    /// Set if the last batch had several calls.
-    has_concurrent_callers: bool,
+    running_batches: usize,
+    last_batch_was_shared: bool,
 }
 
 struct SubmittedCall<C: Call> {
     call: C,
-    /// Sends the answer to the caller.
     caller: oneshot::Sender<Result<C::Answer, Error>>,
     /// Keeps the `Database` from closing before the call is answered.
     _operation: OwnedSemaphorePermit,
@@ -106,7 +104,7 @@ struct SubmittedCall<C: Call> {
 impl<C: Call> Batcher<C> {
     /// A batcher for calls on this database.
     pub fn new(database: &Database) -> Self {
-        Self(Arc::new(Batches {
+        Self(Arc::new(BatcherState {
             lanes: Mutex::new(Lanes {
                 shared: Lane::new(database),
                 held: HashMap::new(),
@@ -118,8 +116,8 @@ impl<C: Call> Batcher<C> {
     /// Executes the call in one of the next batches. If the queue is full, this waits for capacity. Once the
     /// call is queued, dropping the future loses only the answer (CX-10).
     pub async fn submit(&self, call: C) -> Result<C::Answer, Error> {
-        let batches = &self.0;
-        let operation = batches.database.shared().enter().await?;
+        let batcher = &self.0;
+        let operation = batcher.database.shared().enter().await?;
         let (caller, answer) = oneshot::channel();
         let submitted = SubmittedCall {
             call,
@@ -128,12 +126,12 @@ impl<C: Call> Batcher<C> {
         };
 
         let lane = loop {
-            let capacity = batches.lanes().of(&submitted.call).1.capacity.clone();
+            let capacity = batcher.lanes().for_call(&submitted.call).1.capacity.clone();
             let permit = capacity.clone().acquire_owned().await;
             let permit = permit.expect("this semaphore is never closed");
 
-            let mut lanes = batches.lanes();
-            let (name, lane) = lanes.of(&submitted.call);
+            let mut lanes = batcher.lanes();
+            let (name, lane) = lanes.for_call(&submitted.call);
             // The call may belong to another lane by now.
             if Arc::ptr_eq(&lane.capacity, &capacity) {
                 lane.waiting.push_back((submitted, Some(permit)));
@@ -141,17 +139,17 @@ impl<C: Call> Batcher<C> {
             }
         };
 
-        if let Some(batch) = batches.next(lane) {
+        if let Some(batch) = batcher.next_batch(lane) {
             // The batch's first poll runs on this thread, which saves a context switch.
-            eager::spawn(&batches.database.shared().runtime, batch);
+            eager::spawn(&batcher.database.shared().runtime, batch);
         }
         answer.await.unwrap_or(Err(Error::Lost))
     }
 }
 
 impl<C: Call> Lanes<C> {
-    /// Returns the lane in which a call queues, and its name unless it is the shared lane.
-    fn of(&mut self, call: &C) -> (Option<String>, &mut Lane<C>) {
+    /// Returns the lane in which a call queues.
+    fn for_call(&mut self, call: &C) -> (LaneName, &mut Lane<C>) {
         // Most calls meet no held transaction, and then need no name.
         let name = if self.held.is_empty() { None } else { call.lane() };
         let name = name.filter(|name| self.held.contains_key(&**name));
@@ -159,7 +157,6 @@ impl<C: Call> Lanes<C> {
         (name.map(Cow::into_owned), lane.unwrap_or(&mut self.shared))
     }
 
-    /// Returns the lane of this name, or the shared lane for `None`.
     fn get(&mut self, name: Option<&str>) -> Option<&mut Lane<C>> {
         match name {
             Some(name) => self.held.get_mut(name),
@@ -173,45 +170,44 @@ impl<C: Call> Lane<C> {
         Self {
             capacity: Arc::new(Semaphore::new(database.options().waiting)),
             waiting: VecDeque::new(),
-            in_flight: 0,
-            has_concurrent_callers: false,
+            running_batches: 0,
+            last_batch_was_shared: false,
         }
     }
 }
 
-impl<C: Call> Batches<C> {
-    /// Spawns a lane's next batch, if one may start.
-    fn start(self: &Arc<Self>, lane: Option<String>) {
-        if let Some(batch) = self.next(lane) {
+impl<C: Call> BatcherState<C> {
+    fn spawn_next_batch(self: &Arc<Self>, lane: LaneName) {
+        if let Some(batch) = self.next_batch(lane) {
             self.database.shared().runtime.spawn(batch);
         }
     }
 
-    /// Returns the future that runs a lane's next batch, if calls are waiting and another batch may start.
-    fn next(self: &Arc<Self>, lane: Option<String>) -> Option<BoxFuture<'static, ()>> {
+    /// Returns `None` unless calls are waiting and another batch may start.
+    fn next_batch(self: &Arc<Self>, lane: LaneName) -> Option<BoxFuture<'static, ()>> {
         let most = if lane.is_some() { 1 } else { C::IN_FLIGHT };
         let mut lanes = self.lanes();
         let found = lanes.get(lane.as_deref())?;
-        if found.waiting.is_empty() || found.in_flight == most {
+        if found.waiting.is_empty() || found.running_batches == most {
             return None;
         }
 
-        found.in_flight += 1;
-        let has_concurrent_callers = found.has_concurrent_callers;
+        found.running_batches += 1;
+        let last_batch_was_shared = found.last_batch_was_shared;
         drop(lanes);
 
         let mut running = RunningBatch {
-            batches: self.clone(),
+            batcher: self.clone(),
             lane,
-            started: false,
+            was_polled: false,
         };
         Some(Box::pin(async move {
-            running.started = true;
-            if has_concurrent_callers {
+            running.was_polled = true;
+            if last_batch_was_shared {
                 // Yield, so that the callers of the previous batch can submit their next calls in time for this one.
                 tokio::task::yield_now().await;
             }
-            let batch = running.take();
+            let batch = running.take_calls();
             if !batch.is_empty() {
                 running.run(batch).await;
             }
@@ -226,7 +222,7 @@ impl<C: Call> Batches<C> {
         let lane = lane.or_insert_with(|| Lane::new(&self.database));
         lane.waiting.push_back((submitted, None));
         drop(lanes);
-        self.start(Some(name));
+        self.spawn_next_batch(Some(name));
     }
 
     /// Ignores poisoning, because a panic cannot leave the lanes half changed.
@@ -237,38 +233,35 @@ impl<C: Call> Batches<C> {
 
 /// One of the batches in flight. Dropping it starts the next of its lane.
 struct RunningBatch<C: Call> {
-    batches: Arc<Batches<C>>,
-    /// The name of the batch's lane, or `None` for the shared lane.
-    lane: Option<String>,
-    /// False until the batch's future is first polled.
-    started: bool,
+    batcher: Arc<BatcherState<C>>,
+    lane: LaneName,
+    was_polled: bool,
 }
 
 impl<C: Call> RunningBatch<C> {
-    /// Removes calls from the front of the lane, until their weights reach `max_batch` or none is left.
-    fn take(&self) -> Vec<SubmittedCall<C>> {
-        let mut lanes = self.batches.lanes();
+    fn take_calls(&self) -> Vec<SubmittedCall<C>> {
+        let mut lanes = self.batcher.lanes();
         let mut weight = 0_usize;
         let mut batch = Vec::new();
         let Some(lane) = lanes.get(self.lane.as_deref()) else {
             return batch;
         };
 
-        while weight < self.batches.database.options().max_batch
+        while weight < self.batcher.database.options().max_batch
             && let Some((submitted, _permit)) = lane.waiting.pop_front()
         {
             weight = weight.saturating_add(submitted.call.weight());
             batch.push(submitted);
         }
 
-        lane.has_concurrent_callers = batch.len() > 1;
+        lane.last_batch_was_shared = batch.len() > 1;
         batch
     }
 
     /// Executes the batch, and answers each call or moves it to its named lane.
     async fn run(&self, batch: Vec<SubmittedCall<C>>) {
         let calls: Vec<&C> = batch.iter().map(|submitted| &submitted.call).collect();
-        self.batches.database.shared().stats.batches.increment();
+        self.batcher.database.shared().stats.batches.increment();
 
         match self.execute(&calls).await {
             Ok(answers) => {
@@ -296,7 +289,7 @@ impl<C: Call> RunningBatch<C> {
     /// Runs the calls in one transaction. Only in a named lane may they wait for a held transaction. In the shared
     /// lane, a call that would have to wait gets `None`.
     async fn execute(&self, calls: &[&C]) -> Result<Vec<Option<C::Answer>>, Error> {
-        let database = &self.batches.database;
+        let database = &self.batcher.database;
         if self.lane.is_none() {
             return C::run_unless_held(database, calls).await;
         }
@@ -320,22 +313,22 @@ impl<C: Call> RunningBatch<C> {
     fn answer(&self, submitted: SubmittedCall<C>, answer: Result<Option<C::Answer>, Error>) {
         match answer.transpose() {
             Some(answer) => drop(submitted.caller.send(answer)),
-            None => self.batches.move_to_held_lane(submitted),
+            None => self.batcher.move_to_held_lane(submitted),
         }
     }
 }
 
 impl<C: Call> Drop for RunningBatch<C> {
     fn drop(&mut self) {
-        let mut lanes = self.batches.lanes();
+        let mut lanes = self.batcher.lanes();
         let Some(lane) = lanes.get(self.lane.as_deref()) else {
             return;
         };
-        lane.in_flight -= 1;
+        lane.running_batches -= 1;
 
         // A batch that never started means that the runtime has shut down. Dropping the waiting calls answers
         // them with `Error::Lost`.
-        let lost = if self.started {
+        let lost = if self.was_polled {
             VecDeque::new()
         } else {
             mem::take(&mut lane.waiting)
@@ -349,8 +342,8 @@ impl<C: Call> Drop for RunningBatch<C> {
 
         drop(lanes);
         drop(lost);
-        if self.started {
-            self.batches.start(name);
+        if self.was_polled {
+            self.batcher.spawn_next_batch(name);
         }
     }
 }

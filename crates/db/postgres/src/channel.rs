@@ -1,7 +1,7 @@
 //! The names of channels in Postgres (CW-04).
 //!
-//! A channel is the subject to which listeners subscribe, and may have any name. `LISTEN` and `NOTIFY` accept only
-//! short names that the database's encoding can represent.
+//! A channel may have any name, but `LISTEN` and `NOTIFY` accept only short names that the
+//! database's encoding can represent.
 
 use esker_db_api::{Channel, RESERVED};
 use sha2::{Digest, Sha256};
@@ -9,7 +9,6 @@ use sha2::{Digest, Sha256};
 /// The longest name of a channel in Postgres, in bytes.
 const MAX_NAME_BYTES: usize = 63;
 
-/// The beginning of a name that ends with a hash.
 const HASH_PREFIX: &str = "esker_";
 
 /// The Postgres name of a channel.
@@ -17,15 +16,13 @@ const HASH_PREFIX: &str = "esker_";
 /// It is the channel's own name, so that other programs can LISTEN and NOTIFY there. A name that Postgres does not accept
 /// becomes a hash. So does a name of the store's own channels, together with the schema: handles on two schemas of one
 /// database do not wake each other.
-///
-/// `accepts_unicode` is true if the database's encoding is UTF-8.
-pub(crate) fn postgres_name(schema: &str, accepts_unicode: bool, channel: &Channel) -> String {
+pub(crate) fn postgres_name(schema: &str, is_utf8_database: bool, channel: &Channel) -> String {
     let name = channel.as_str();
     if name.starts_with(RESERVED) {
         return hashed(&format!("{schema}\n{name}"));
     }
 
-    let fits = name.len() <= MAX_NAME_BYTES && (accepts_unicode || name.is_ascii());
+    let fits = name.len() <= MAX_NAME_BYTES && (is_utf8_database || name.is_ascii());
     if fits && !is_hashed(name) {
         name.to_owned()
     } else {

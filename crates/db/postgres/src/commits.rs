@@ -1,11 +1,8 @@
-//! Wakes listeners after the commit of a *joined* transaction, which an application runs on its own connection (CW-05).
+//! Wakes listeners after the commit of a joined transaction (CW-05).
 //!
-//! Usually such a transaction sends a notification itself. But PostgreSQL then holds a server-wide lock while the
-//! commit is flushed, so those commits cannot share a flush. When they are frequent, the handle instead polls until
-//! each transaction has ended, and then sends the wakes.
-//!
-//! A *wake* is a hint to the listeners of a channel to read the database again. It carries no data. A *handle* is an
-//! open `Database` with its clones.
+//! Usually such a transaction sends a notification itself. But PostgreSQL then holds a server-wide
+//! lock while the commit is flushed, so those commits cannot share a flush. When they are frequent,
+//! the handle instead polls until each transaction has ended, and then sends the wakes.
 
 use std::{
     collections::BTreeMap,
@@ -32,8 +29,8 @@ const WINDOW: Duration = Duration::from_millis(100);
 /// The shortest time between two polls. Polls get rarer as the newest transaction ages.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The longest time for which a transaction is watched. Listeners find a later commit at their safety poll: the
-/// periodic read that they make even without a wake.
+/// The longest time for which a transaction is watched. Listeners find a later commit at their
+/// safety poll.
 const WATCH_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Selects the transactions among `$1` that have ended, in the same order.
@@ -45,8 +42,7 @@ pub(crate) struct CommitWatcher {
     connections: Connections,
     wakes: Arc<Wakes>,
     state: Mutex<WatchState>,
-    /// Tells the watching task that a transaction was added.
-    ready: Notify,
+    transaction_added: Notify,
 }
 
 #[derive(Default)]
@@ -56,26 +52,26 @@ struct WatchState {
     open: BTreeMap<(i64, Channel), Instant>,
 }
 
-/// Counts the transactions of this window and of the one before.
 #[derive(Default)]
 struct TransactionRate {
-    /// The start of the present window, or `None` before the first transaction.
-    began: Option<Instant>,
-    /// The present window's count comes first.
-    counts: [u32; 2],
+    /// `None` before the first transaction.
+    window_start: Option<Instant>,
+    current: u32,
+    previous: u32,
 }
 
 impl TransactionRate {
     /// Counts a transaction, and returns whether the rate is still low enough for it to notify.
     fn count_and_check(&mut self, now: Instant) -> bool {
-        let age = now - *self.began.get_or_insert(now);
+        let age = now - *self.window_start.get_or_insert(now);
         if age >= WINDOW {
             // A new window begins. The old count is kept only if its window was the one just before.
-            self.counts = [0, if age < WINDOW * 2 { self.counts[0] } else { 0 }];
-            self.began = Some(now);
+            self.previous = if age < WINDOW * 2 { self.current } else { 0 };
+            self.current = 0;
+            self.window_start = Some(now);
         }
-        self.counts[0] = self.counts[0].saturating_add(1);
-        self.counts.iter().all(|count| *count <= MAX_NOTIFYING)
+        self.current = self.current.saturating_add(1);
+        self.current.max(self.previous) <= MAX_NOTIFYING
     }
 }
 
@@ -85,7 +81,7 @@ impl CommitWatcher {
             connections,
             wakes,
             state: Mutex::default(),
-            ready: Notify::new(),
+            transaction_added: Notify::new(),
         }
     }
 
@@ -97,19 +93,19 @@ impl CommitWatcher {
     /// Wakes the channel once the transaction with this id has ended.
     pub(crate) fn wake_after(&self, transaction: i64, channel: Channel) {
         self.state().open.insert((transaction, channel), Instant::now());
-        self.ready.notify_one();
+        self.transaction_added.notify_one();
     }
 
     /// Watches the transactions until the handle ends.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         let watching = async {
             loop {
-                self.ready.notified().await;
+                self.transaction_added.notified().await;
                 while let Some(age) = self.newest_age() {
                     // A transaction that has been open for long is unlikely to end in the next moment. The extra wait
                     // delays its wake by a tenth of its age at most, and a new transaction ends that wait.
                     if age / 10 > POLL_INTERVAL {
-                        let _sooner = tokio::time::timeout(age / 10, self.ready.notified()).await;
+                        let _sooner = tokio::time::timeout(age / 10, self.transaction_added.notified()).await;
                     }
                     sleep(POLL_INTERVAL).await;
                     self.poll().await;
@@ -144,8 +140,7 @@ impl CommitWatcher {
         }
     }
 
-    /// Wakes the channels of all watched transactions. Call it when the handle closes.
-    pub(crate) fn give_up(&self) {
+    pub(crate) fn wake_all_watched(&self) {
         let open = mem::take(&mut self.state().open);
         self.wakes.wake(open.into_keys().map(|(_, channel)| channel));
     }
@@ -163,10 +158,10 @@ mod tests {
     #[test]
     fn cw_05_joined_transactions_notify_unless_they_are_many() {
         let mut rate = TransactionRate::default();
-        let began = Instant::now();
+        let window_start = Instant::now();
         let mut notified = |window, count| {
             (0..count)
-                .filter(|_| rate.count_and_check(began + WINDOW * window))
+                .filter(|_| rate.count_and_check(window_start + WINDOW * window))
                 .count()
         };
         assert_eq!(

@@ -29,32 +29,30 @@ impl Database {
     /// The largest index temporarily needs twice its space. The role must own the tables.
     pub async fn compact(&self, mut report: impl FnMut(u64, u64) + Send) -> Result<(u64, u64), Error> {
         let connections = &self.shared().connections;
-        let before = bytes(connections).await?;
+        let before = schema_bytes(connections).await?;
 
-        for index in names(connections, UNFINISHED).await? {
-            run(connections, "DROP INDEX CONCURRENTLY IF EXISTS", &index).await?;
+        for index in select_names(connections, UNFINISHED).await? {
+            run_on_relation(connections, "DROP INDEX CONCURRENTLY IF EXISTS", &index).await?;
         }
 
-        let tables = names(connections, TABLES).await?;
+        let tables = select_names(connections, TABLES).await?;
         for (done, table) in (1..).zip(&tables) {
-            run(connections, "VACUUM (INDEX_CLEANUP ON, TRUNCATE ON)", table).await?;
-            run(connections, "REINDEX TABLE CONCURRENTLY", table).await?;
+            run_on_relation(connections, "VACUUM (INDEX_CLEANUP ON, TRUNCATE ON)", table).await?;
+            run_on_relation(connections, "REINDEX TABLE CONCURRENTLY", table).await?;
             report(done, tables.len() as u64);
         }
-        Ok((before, bytes(connections).await?))
+        Ok((before, schema_bytes(connections).await?))
     }
 }
 
-/// Runs a query whose parameter is the schema's name, and returns the names that it selects.
-async fn names(connections: &Connections, sql: &str) -> Result<Vec<String>, Error> {
+async fn select_names(connections: &Connections, sql: &str) -> Result<Vec<String>, Error> {
     let rows = connections
         .read(sql, &[(&connections.schema(), Type::TEXT)])
         .await?;
     Ok(rows.iter().map(|row| row.get(0)).collect())
 }
 
-/// The size of the schema's tables and indexes.
-async fn bytes(connections: &Connections) -> Result<u64, Error> {
+async fn schema_bytes(connections: &Connections) -> Result<u64, Error> {
     let rows = connections
         .read(BYTES, &[(&connections.schema(), Type::TEXT)])
         .await?;
@@ -63,12 +61,10 @@ async fn bytes(connections: &Connections) -> Result<u64, Error> {
         .map_or(0, |row| u64::try_from(row.get::<_, i64>(0)).unwrap_or_default()))
 }
 
-/// Runs a command on a table or an index.
-async fn run(connections: &Connections, command: &str, name: &str) -> Result<(), Error> {
-    // Doubling a quote escapes it in an SQL identifier. `run_alone` fills in `{schema}`, and runs the statement outside
-    // a transaction, as these commands require.
+async fn run_on_relation(connections: &Connections, command: &str, name: &str) -> Result<(), Error> {
+    // These commands cannot run in a transaction. Doubling a quote escapes it in an identifier.
     let name = name.replace('"', "\"\"");
     connections
-        .run_alone(&format!("{command} {{schema}}.\"{name}\""))
+        .run_outside_transaction(&format!("{command} {{schema}}.\"{name}\""))
         .await
 }

@@ -1,20 +1,13 @@
-//! The connection pool, and the ways to run a statement on it.
-//!
-//! A *handle* is an open `Database` with its clones. A *pooler* is a proxy such as `PgBouncer`, which may run each
-//! transaction in another session of the server. A *held transaction* is one that an application keeps open across
-//! several calls. Its locks can make other statements wait for a long time.
-//!
-//! A *template* is SQL in which `{schema}` stands for the schema's name. A `CommitPhase` says whether a statement can
-//! commit. If the server does not answer, the error reports the work as undone for `BeforeCommit`, and as unknown for
-//! `Commit`. A `Planner` selects the settings of the server's query planner: the database's (`Usual`), those that force
-//! an index scan (`ByIndex`), or whichever the session has (`Any`).
+//! The connection pool: taking a connection in time, and giving it back or closing it.
+//! `statements.rs` runs single statements on it.
 //!
 //! # Invariants
 //!
-//! - Each attempt has its own operation timeout. A connection that misses it is cancelled and leaves the pool.
-//! - A read is repeated once if its connection was dead. A write is repeated only after a conflict, because a write
-//!   whose answer is lost may have been committed.
-//! - Behind a pooler, no statement relies on its session. Each runs in a transaction that carries its settings.
+//! - Each attempt has its own operation timeout. A connection that misses it is cancelled and
+//!   leaves the pool.
+//! - Held transactions, and work that waits for them, never occupy the whole pool.
+
+mod statements;
 
 use std::{
     sync::{
@@ -28,25 +21,20 @@ use deadpool::managed::{PoolError, QueueMode};
 use deadpool_postgres::ClientWrapper;
 use esker_db_api::{Backoff, Channel, Clock, Outcome};
 use futures_util::future::BoxFuture;
-use futures_util::future::join3;
 use tokio::{
     runtime::Handle,
     sync::{OwnedSemaphorePermit, Semaphore},
     task::JoinHandle,
     time::{Instant, sleep, timeout, timeout_at},
 };
-use tokio_postgres::{
-    Row,
-    error::SqlState,
-    types::{ToSql, Type},
-};
+use tokio_postgres::types::{ToSql, Type};
 
 use crate::{
-    BY_INDEX, Error, Options, Planner,
+    Error, Options, Planner,
     channel::postgres_name,
     error::CommitPhase,
     pool::{Manager, Pool, PooledConnection},
-    sessions::{ReadyStatement, Sessions},
+    sessions::StatementPreparer,
     silence::SilenceLimits,
     stats::Counters,
     switch_over::{self, SwitchOver},
@@ -58,16 +46,12 @@ use crate::{
 /// A parameter and its type. Statements are typed, so that they need one round trip.
 pub type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
-/// Begins a transaction, whatever the database's default isolation level is.
-const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
-
-/// The pool of one handle. Statements name the schema as `{schema}`.
+/// The pool of one handle.
 #[derive(Clone)]
 pub(crate) struct Connections {
     pub(crate) pool: Pool,
-    /// Decides which statements are prepared. `None` behind a pooler, which may run each statement on another server
-    /// connection (CW-08).
-    sessions: Option<Sessions>,
+    /// `None` behind a pooler (CW-08).
+    preparer: Option<StatementPreparer>,
     /// Permits for held transactions, and for work that may wait for one. There are fewer permits than
     /// connections, so that other work can always get a connection.
     wait_permits: Arc<Semaphore>,
@@ -75,14 +59,12 @@ pub(crate) struct Connections {
     lane_permits: Arc<Semaphore>,
     /// The TLS configuration, for the extra connection that cancels a statement.
     tls: Arc<Connector>,
-    /// The time limit of an operation.
     timeout: Duration,
     schema: Arc<SchemaName>,
-    /// Set if the database's encoding is UTF-8. Other encodings reject names that they cannot represent.
-    accepts_unicode: Arc<AtomicBool>,
+    /// Other encodings reject names that they cannot represent.
+    is_utf8: Arc<AtomicBool>,
     /// The clock of a test, which replaces the database's.
     clock: Option<Clock>,
-    /// The handle's counters.
     stats: Arc<Counters>,
     /// The runtime on which cancellations and rollbacks are spawned.
     runtime: Handle,
@@ -107,7 +89,7 @@ impl Connections {
             // Try a direct connection, which sends settings at its start and reads one back. A pooler either drops the
             // settings, which gives `Error::Pooler`, or refuses the connection with an error code. The code of a server
             // that is only unavailable for now, for example while it starts, is no sign of a pooler.
-            let direct = Self::new(target, options, stats.clone(), Some(Sessions::default()));
+            let direct = Self::new(target, options, stats.clone(), Some(StatementPreparer::default()));
             let is_refused = match timeout(direct.timeout, direct.pool.get()).await {
                 Ok(Err(PoolError::Backend(Error::Pooler))) => true,
                 Ok(Err(PoolError::Backend(error))) => {
@@ -124,9 +106,13 @@ impl Connections {
         })
     }
 
-    /// Creates an empty pool. `sessions` is `None` behind a pooler.
-    fn new(target: &Target, options: &Options, stats: Arc<Counters>, sessions: Option<Sessions>) -> Self {
-        let manager = Manager::new(target.clone(), sessions.is_some(), options);
+    fn new(
+        target: &Target,
+        options: &Options,
+        stats: Arc<Counters>,
+        preparer: Option<StatementPreparer>,
+    ) -> Self {
+        let manager = Manager::new(target.clone(), options, preparer.is_none());
         // `Lifo` reuses the most recent connection, which is the likeliest to have a statement prepared.
         let pool = Pool::builder(manager)
             .max_size(options.pool_size)
@@ -139,7 +125,7 @@ impl Connections {
         let waiting = options.pool_size - options.reserved();
         Self {
             pool,
-            sessions,
+            preparer,
             wait_permits: Arc::new(Semaphore::new(waiting)),
             lane_permits: Arc::new(Semaphore::new((waiting / 2).max(1))),
             tls: target.tls.clone(),
@@ -148,7 +134,7 @@ impl Connections {
                 plain: options.schema.clone(),
                 quoted,
             }),
-            accepts_unicode: Arc::default(),
+            is_utf8: Arc::default(),
             clock: options.clock.clone(),
             stats,
             runtime: Handle::current(),
@@ -160,14 +146,13 @@ impl Connections {
         &self.schema.plain
     }
 
-    /// Notes the encoding of the database.
     pub(crate) fn set_encoding(&self, encoding: &str) {
-        self.accepts_unicode.store(encoding == "UTF8", Relaxed);
+        self.is_utf8.store(encoding == "UTF8", Relaxed);
     }
 
     /// The name of a channel in Postgres.
     pub(crate) fn channel_name(&self, channel: &Channel) -> String {
-        postgres_name(self.schema(), self.accepts_unicode.load(Relaxed), channel)
+        postgres_name(self.schema(), self.is_utf8.load(Relaxed), channel)
     }
 
     /// Puts the schema's name into a statement or script.
@@ -180,7 +165,6 @@ impl Connections {
         self.clock.as_ref().map(Clock::now)
     }
 
-    /// Takes a connection from the pool.
     pub(crate) async fn connection(&self) -> Result<PooledConnection, Error> {
         self.connection_by(self.deadline()).await
     }
@@ -206,14 +190,14 @@ impl Connections {
         }
     }
 
-    /// Detaches a connection from the pool, and turns off the server's timeouts for it, unless a pooler shares its
-    /// session. The pool replaces the connection.
-    pub(crate) fn own_connection(&self) -> BoxFuture<'_, Result<Arc<ClientWrapper>, Error>> {
+    /// Takes a connection out of the pool for good, and turns off the server's timeouts for it,
+    /// unless a pooler shares its session.
+    pub(crate) fn detached_connection(&self) -> BoxFuture<'_, Result<Arc<ClientWrapper>, Error>> {
         Box::pin(async move {
-            let client = PooledConnection::take(self.connection().await?).client;
-            if self.sessions.is_some() {
+            let client = PooledConnection::detach(self.connection().await?).client;
+            if !self.is_behind_pooler() {
                 let lift = timeouts::lift(SettingScope::Session);
-                self.in_time(async { Ok(client.batch_execute(&lift).await?) })
+                self.with_timeout(async { Ok(client.batch_execute(&lift).await?) })
                     .await?;
             }
             Ok(client)
@@ -221,16 +205,13 @@ impl Connections {
     }
 
     pub(crate) fn is_behind_pooler(&self) -> bool {
-        self.sessions.is_none()
+        self.preparer.is_none()
     }
 
-    /// The times for which the server waits for this process before it ends a session.
     pub(crate) fn silence(&self) -> SilenceLimits {
         self.pool.manager().silence
     }
 
-    /// The state that tracks whether another server has become the primary. Its `suspect` reports a read-only
-    /// connection, which starts the search for the new primary.
     pub(crate) fn switch_over(&self) -> &SwitchOver {
         &self.pool.manager().switch_over
     }
@@ -244,18 +225,9 @@ impl Connections {
         if let Ok(Ok(answer)) = timeout_at(deadline, switch_over::is_read_only(&connection)).await {
             return answer;
         }
-        // The connection has failed or is silent. Taking it out of the pool and dropping it closes it.
-        drop(PooledConnection::take(connection));
+        // The connection has failed or is silent.
+        drop(PooledConnection::detach(connection));
         false
-    }
-
-    /// Runs a statement that cannot run inside a transaction, on its own connection and without a timeout.
-    pub(crate) fn run_alone<'a>(&'a self, template: &'a str) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async move {
-            let client = self.own_connection().await?;
-            let done = client.batch_execute(&self.sql(template)).await;
-            done.map_err(|error| Error::statement(error, CommitPhase::Commit))
-        })
     }
 
     /// Cancels the connection's running statement, and closes the connection.
@@ -271,19 +243,19 @@ impl Connections {
         });
     }
 
-    /// Applies the operation timeout to work on a connection outside the pool.
-    pub(crate) async fn in_time<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    pub(crate) async fn with_timeout<T>(
+        &self,
+        work: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
         timeout(self.timeout, work)
             .await
             .unwrap_or_else(|_| Err(self.timed_out(CommitPhase::BeforeCommit)))
     }
 
-    /// Takes a connection from the pool before `deadline`, with the database's usual planner settings.
     pub(crate) fn connection_by(&self, deadline: Instant) -> BoxFuture<'_, Result<PooledConnection, Error>> {
         Box::pin(async move { self.connection_with(Planner::Usual, deadline).await })
     }
 
-    /// Takes a connection from the pool, and gives its session these settings of the query planner.
     async fn connection_with(&self, planner: Planner, deadline: Instant) -> Result<PooledConnection, Error> {
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
         loop {
@@ -310,263 +282,6 @@ impl Connections {
         }
     }
 
-    /// Runs a statement that only reads. If its connection was dead, it runs once more on another.
-    pub(crate) fn read<'a>(
-        &'a self,
-        template: &'a str,
-        parameters: &'a [Parameter<'a>],
-    ) -> BoxFuture<'a, Result<Vec<Row>, Error>> {
-        Box::pin(async move {
-            match self.run(template, parameters, CommitPhase::BeforeCommit).await {
-                Err(error) if error.is_lost_connection() => {
-                    self.run(template, parameters, CommitPhase::BeforeCommit).await
-                }
-                other => other,
-            }
-        })
-    }
-
-    /// As [`read`](Self::read), in a transaction with settings of its own, and cancelled after `limit`. It
-    /// takes one round trip.
-    pub(crate) async fn read_with(
-        &self,
-        settings: &str,
-        limit: Duration,
-        template: &str,
-        parameters: &[Parameter<'_>],
-    ) -> Result<Vec<Row>, Error> {
-        let begin = format!("{BEGIN} READ ONLY; {settings}");
-        self.read_within(limit, (Planner::Usual, Some(&begin)), template, parameters)
-            .await
-    }
-
-    /// As [`read`](Self::read), with a choice of the planner, and cancelled after `limit`.
-    pub(crate) async fn read_planned(
-        &self,
-        planner: Planner,
-        limit: Duration,
-        template: &str,
-        parameters: &[Parameter<'_>],
-    ) -> Result<Vec<Row>, Error> {
-        if self.sessions.is_some() {
-            return self
-                .read_within(limit, (planner, None), template, parameters)
-                .await;
-        }
-
-        // Behind a pooler, the session may change, so the setting needs a transaction.
-        let settings = if planner == Planner::ByIndex { BY_INDEX } else { "" };
-        self.read_with(settings, limit, template, parameters).await
-    }
-
-    /// Runs a read with this planner, after the SQL in `begin` if there is any. If its connection was dead, it runs
-    /// once more on another.
-    fn read_within<'a>(
-        &'a self,
-        limit: Duration,
-        (planner, begin): (Planner, Option<&'a str>),
-        template: &'a str,
-        parameters: &'a [Parameter<'a>],
-    ) -> BoxFuture<'a, Result<Vec<Row>, Error>> {
-        Box::pin(async move {
-            let mut is_retry = false;
-            loop {
-                let connection = self.connection_with(planner, self.deadline()).await?;
-                let deadline = Instant::now() + limit.min(self.timeout);
-
-                let rows = self.run_on(
-                    connection,
-                    begin,
-                    template,
-                    parameters,
-                    deadline,
-                    CommitPhase::BeforeCommit,
-                );
-                match rows.await {
-                    Err(error) if error.is_lost_connection() && !is_retry => is_retry = true,
-                    other => return other,
-                }
-            }
-        })
-    }
-
-    /// Runs a statement that commits by itself, and retries it after a conflict such as a deadlock.
-    pub(crate) fn write<'a>(
-        &'a self,
-        template: &'a str,
-        parameters: &'a [Parameter<'a>],
-    ) -> BoxFuture<'a, Result<Vec<Row>, Error>> {
-        Box::pin(async move {
-            let deadline = self.deadline();
-            loop {
-                match self.run(template, parameters, CommitPhase::Commit).await {
-                    Err(error) if error.is_conflict() && Instant::now() < deadline => {}
-                    other => return other,
-                }
-            }
-        })
-    }
-
-    /// As [`write`](Self::write), for a statement that may wait for a held transaction.
-    pub(crate) async fn write_waiting(
-        &self,
-        template: &str,
-        parameters: &[Parameter<'_>],
-    ) -> Result<Vec<Row>, Error> {
-        let _permit = self.permit_to_wait(self.deadline()).await?;
-        self.write(template, parameters).await
-    }
-
-    /// Runs a statement that commits by itself on this connection, and cancels it after `limit`.
-    pub(crate) async fn write_within(
-        &self,
-        connection: PooledConnection,
-        limit: Duration,
-        template: &str,
-    ) -> Result<(), Error> {
-        let begin = self.sessions.is_none().then_some(BEGIN);
-        let written = self.run_on(
-            connection,
-            begin,
-            template,
-            &[],
-            Instant::now() + limit,
-            CommitPhase::Commit,
-        );
-        written.await.map(drop)
-    }
-
-    /// Runs a statement once, on a pooled connection and within the operation timeout.
-    async fn run(
-        &self,
-        template: &str,
-        parameters: &[Parameter<'_>],
-        phase: CommitPhase,
-    ) -> Result<Vec<Row>, Error> {
-        let deadline = self.deadline();
-        let connection = self.connection_by(deadline).await?;
-        let begin = self.sessions.is_none().then_some(BEGIN);
-        self.run_on(connection, begin, template, parameters, deadline, phase)
-            .await
-    }
-
-    /// Runs a statement by itself, or in a transaction that starts with the SQL in `begin`.
-    async fn run_on(
-        &self,
-        connection: PooledConnection,
-        begin: Option<&str>,
-        template: &str,
-        parameters: &[Parameter<'_>],
-        deadline: Instant,
-        phase: CommitPhase,
-    ) -> Result<Vec<Row>, Error> {
-        if let Some(begin) = begin {
-            return Box::pin(
-                self.run_in_transaction(begin, connection, template, parameters, deadline, phase),
-            )
-            .await;
-        }
-        match self.query(&connection, template, parameters, deadline).await {
-            Some(answer) => answer.map_err(|error| self.statement_error(connection, error, phase)),
-            None => Err(self.give_up(connection, phase)),
-        }
-    }
-
-    /// Runs a statement between `begin` and a commit. The three are pipelined, so dropping the future leaves
-    /// no open transaction.
-    async fn run_in_transaction(
-        &self,
-        begin: &str,
-        connection: PooledConnection,
-        template: &str,
-        parameters: &[Parameter<'_>],
-        deadline: Instant,
-        phase: CommitPhase,
-    ) -> Result<Vec<Row>, Error> {
-        let ready = match timeout_at(deadline, self.prepare(&connection, template, parameters)).await {
-            Ok(Ok(ready)) => ready,
-            Ok(Err(error)) => return Err(self.statement_error(connection, error, CommitPhase::BeforeCommit)),
-            Err(_) => return Err(self.give_up(connection, CommitPhase::BeforeCommit)),
-        };
-
-        // Behind a pooler, `timeouts` has the `SET LOCAL` statements that each transaction needs.
-        let begin = format!("{begin}{}", connection.timeouts);
-        // The result of `begin` is not needed: if one of its settings fails, the statement fails too.
-        let (_, rows, committed) = join3(
-            timeout_at(deadline, connection.batch_execute(&begin)),
-            self.send(&connection, &ready, parameters, deadline),
-            timeout_at(deadline, connection.batch_execute("COMMIT")),
-        )
-        .await;
-
-        let (Some(rows), Ok(committed)) = (rows, committed) else {
-            return Err(self.give_up(connection, phase));
-        };
-        rows.and_then(|rows| committed.map(|()| rows))
-            .map_err(|error| self.statement_error(connection, error, phase))
-    }
-
-    /// Runs a statement on this connection; `None` if the deadline passes.
-    fn query<'a>(
-        &'a self,
-        client: &'a ClientWrapper,
-        template: &'a str,
-        parameters: &'a [Parameter<'a>],
-        deadline: Instant,
-    ) -> BoxFuture<'a, Option<Result<Vec<Row>, tokio_postgres::Error>>> {
-        Box::pin(async move {
-            let ready = timeout_at(deadline, self.prepare(client, template, parameters)).await;
-            match ready.ok()? {
-                Ok(ready) => self.send(client, &ready, parameters, deadline).await,
-                Err(error) => Some(Err(error)),
-            }
-        })
-    }
-
-    /// Makes a statement ready to be [sent](Self::send) together with others.
-    pub(crate) async fn prepare(
-        &self,
-        client: &ClientWrapper,
-        template: &str,
-        parameters: &[Parameter<'_>],
-    ) -> Result<ReadyStatement, tokio_postgres::Error> {
-        let sql = self.sql(template);
-        match &self.sessions {
-            Some(sessions) => sessions.prepare(client, sql, parameters).await,
-            None => Ok(ReadyStatement::Text(sql)),
-        }
-    }
-
-    /// As [`prepare`](Self::prepare), for a transaction that holds locks. It prepares a statement at its first use.
-    ///
-    /// The server frees the locks of a silent client with its idle timer, but that timer stops once the first message
-    /// of a request is complete. An unprepared statement sends its parameters in a later message, so a process that
-    /// goes silent while it sends them would keep its locks. A prepared statement has them in the first message.
-    pub(crate) async fn prepare_under_lock(
-        &self,
-        client: &ClientWrapper,
-        template: &str,
-        parameters: &[Parameter<'_>],
-    ) -> Result<ReadyStatement, tokio_postgres::Error> {
-        if self.is_behind_pooler() || parameters.is_empty() {
-            return self.prepare(client, template, parameters).await;
-        }
-        Sessions::keep(client, &self.sql(template), parameters).await
-    }
-
-    /// Runs a statement that is ready; `None` if the deadline passes.
-    pub(crate) async fn send(
-        &self,
-        client: &ClientWrapper,
-        ready: &ReadyStatement,
-        parameters: &[Parameter<'_>],
-        deadline: Instant,
-    ) -> Option<Result<Vec<Row>, tokio_postgres::Error>> {
-        self.stats.statements.increment();
-        timeout_at(deadline, ready.run(client, parameters)).await.ok()
-    }
-
-    /// The time limit of an operation.
     pub(crate) fn timeout(&self) -> Duration {
         self.timeout
     }
@@ -576,27 +291,10 @@ impl Connections {
         Instant::now() + self.timeout
     }
 
-    /// Cancels the running statement of a connection that did not answer in time, and closes the connection.
-    pub(crate) fn give_up(&self, connection: PooledConnection, phase: CommitPhase) -> Error {
-        self.cancel(PooledConnection::take(connection).client);
+    /// Cancels the running statement, closes the connection, and returns the error for the timeout.
+    pub(crate) fn cancel_timed_out(&self, connection: PooledConnection, phase: CommitPhase) -> Error {
+        self.cancel(PooledConnection::detach(connection).client);
         self.timed_out(phase)
-    }
-
-    /// The error of a statement. A lost connection leaves the pool now, because the driver may notice the
-    /// loss only later.
-    fn statement_error(
-        &self,
-        connection: PooledConnection,
-        error: tokio_postgres::Error,
-        phase: CommitPhase,
-    ) -> Error {
-        let error = Error::statement(error, phase);
-        if error.is_lost_connection() {
-            drop(PooledConnection::take(connection));
-        } else if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
-            self.switch_over().suspect();
-        }
-        error
     }
 
     /// The error for a missed deadline. The outcome is unknown if the statement could commit.
@@ -611,16 +309,16 @@ impl Connections {
         }
     }
 
-    /// Rolls back the connection's transaction, then returns the connection to the pool. The rollback
-    /// continues if the `JoinHandle` is dropped. `permit` comes from `permit_to_wait`, and is released afterwards.
-    pub(crate) fn roll_back(
+    /// Returns the connection to the pool after its rollback, which continues if the `JoinHandle`
+    /// is dropped.
+    pub(crate) fn spawn_rollback(
         &self,
         connection: PooledConnection,
-        permit: Option<OwnedSemaphorePermit>,
+        wait_permit: Option<OwnedSemaphorePermit>,
     ) -> JoinHandle<Result<(), Error>> {
         let this = self.clone();
         self.runtime.spawn(async move {
-            let _permit = permit;
+            let _permit = wait_permit;
             let ended = timeout(
                 this.timeout,
                 switch_over::is_read_only_after("ROLLBACK", &connection),
@@ -632,15 +330,15 @@ impl Connections {
                     // The handle does not see the errors of the caller's own statements, so it learns only from this
                     // check that the primary may have moved.
                     if is_read_only {
-                        this.switch_over().suspect();
+                        this.switch_over().report_read_only();
                     }
                     Ok(())
                 }
                 Ok(Err(error)) => {
-                    drop(PooledConnection::take(connection));
+                    drop(PooledConnection::detach(connection));
                     Err(error)
                 }
-                Err(_) => Err(this.give_up(connection, CommitPhase::BeforeCommit)),
+                Err(_) => Err(this.cancel_timed_out(connection, CommitPhase::BeforeCommit)),
             }
         })
     }

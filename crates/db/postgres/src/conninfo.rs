@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, env, path::PathBuf, time::Duration};
 
 use esker_db_api::parse_duration;
 
-pub(crate) use self::files::PasswordFile;
+pub(crate) use self::files::{PasswordFile, PasswordKey};
 use crate::{Error, Options, system::USER_FILES};
 
 /// libpq's parameters, each with its environment variable, or with `""` if it has none.
@@ -50,7 +50,7 @@ const PARAMETERS: &[(&str, &str)] = &[
 
 /// Parameters that make no difference here: the driver always speaks UTF-8 and the oldest protocol, compresses nothing, logs no
 /// keys, and knows neither Kerberos nor OAuth.
-const IGNORED: &[&str] = &[
+const IGNORED_PARAMETERS: &[&str] = &[
     "client_encoding",
     "gssdelegation",
     "gsslib",
@@ -104,7 +104,6 @@ const MAX_DURATION: Duration = Duration::from_hours(24 * 24);
 /// Looks up an environment variable.
 pub(crate) type Environment<'e> = &'e dyn Fn(&str) -> Option<String>;
 
-/// The environment of this process.
 pub(crate) fn process_environment(name: &str) -> Option<String> {
     env::var(name).ok()
 }
@@ -181,7 +180,7 @@ impl Conninfo {
         if let Some((name, _, remedy)) = UNSUPPORTED.iter().find(|(name, ..)| self.get(name).is_some()) {
             return Err(Error::Url(format!(
                 "cannot be used: {} is not supported; {remedy}",
-                named(name)
+                name_with_variable(name)
             )));
         }
         self.choice("min_protocol_version", &[("3.0", ())])?;
@@ -217,7 +216,7 @@ impl Conninfo {
             let choices: Vec<_> = choices.iter().map(|(choice, _)| *choice).collect();
             Error::Url(format!(
                 "has an unsupported {}; expected one of: {}",
-                named(name),
+                name_with_variable(name),
                 choices.join(", ")
             ))
         })
@@ -229,7 +228,8 @@ impl Conninfo {
             .get(name)
             .map(|value| value.trim().parse::<i32>())
             .transpose();
-        let number = number.map_err(|_| Error::Url(format!("has a {} that is not a number", named(name))))?;
+        let number = number
+            .map_err(|_| Error::Url(format!("has a {} that is not a number", name_with_variable(name))))?;
         Ok(number.filter(|number| *number > 0).map(i32::unsigned_abs))
     }
 
@@ -239,7 +239,7 @@ impl Conninfo {
         if let Ok(number) = self.number(name) {
             return Ok(number.map(plain));
         }
-        let invalid = |why| Error::Url(format!("has an invalid {}: {why}", named(name)));
+        let invalid = |why| Error::Url(format!("has an invalid {}: {why}", name_with_variable(name)));
         let duration = parse_duration(self.get(name).unwrap_or_default(), "s").map_err(invalid)?;
         if duration > MAX_DURATION {
             return Err(invalid("it must be at most 24 days"));
@@ -258,12 +258,12 @@ impl Conninfo {
         self.get(name).map(PathBuf::from).or_else(usual)
     }
 
-    /// The password file for a host, a port, a database and a user. It need not exist yet.
-    pub(crate) fn password_file(&self, server: [&str; 4]) -> Option<PasswordFile> {
+    /// The password file need not exist yet.
+    pub(crate) fn password_file(&self, key: PasswordKey) -> Option<PasswordFile> {
         let usual = || Some(self.home.as_ref()?.join(USER_FILES.passwords));
         Some(PasswordFile {
             path: self.get("passfile").map(PathBuf::from).or_else(usual)?,
-            server: server.map(str::to_owned),
+            key,
         })
     }
 }
@@ -273,11 +273,13 @@ fn is_known(name: &str) -> bool {
         .iter()
         .map(|(name, _)| name)
         .chain(UNSUPPORTED.iter().map(|(name, ..)| name));
-    names.any(|known| *known == name) || IGNORED.contains(&name) || ESKER_PARAMETERS.contains(&name)
+    names.any(|known| *known == name)
+        || IGNORED_PARAMETERS.contains(&name)
+        || ESKER_PARAMETERS.contains(&name)
 }
 
-/// A parameter's name for an error message, with the environment variable from which its value may have come.
-fn named(name: &str) -> String {
+/// A parameter's name for an error message, because its value may have come from the environment.
+fn name_with_variable(name: &str) -> String {
     let all = PARAMETERS
         .iter()
         .copied()

@@ -1,10 +1,4 @@
 //! The handle on one database: the crate's entry point for statements, transactions and wakes.
-//!
-//! - A *wake* is a hint to the listeners of a channel to read the database again. It carries no data.
-//! - A *notification* is a Postgres `NOTIFY`, which carries wakes to other processes.
-//! - A *held transaction* is one that an application keeps open across several calls.
-//! - A *short transaction* is one of Esker's own, which the server ends soon after this process goes silent.
-//! - A *joined transaction* is one that an application runs on its own connection, and in which Esker also writes.
 
 use std::{
     fmt,
@@ -78,7 +72,6 @@ impl Database {
 
             let stats = Arc::new(Counters::default());
             let connections = Connections::open(&main, &options, stats.clone()).await;
-            // With `migrate=false` in the URL, tables that are missing or old are an error.
             if !main.migrates && !schemas.is_empty() {
                 let versions = schema::read_versions(&connections).await?;
                 if !schema::pending(&options.schema, &versions, schemas)?.is_empty() {
@@ -93,7 +86,6 @@ impl Database {
             // The background tasks end with the handle.
             let runtime = &shared.runtime;
             let stop = &shared.stop;
-            // This task builds the indexes that the migration has left for later.
             let deferred_indexes = schemas
                 .iter()
                 .flat_map(|schema| schema.indexes)
@@ -105,13 +97,10 @@ impl Database {
                 shared.stats.clone(),
                 stop.clone(),
             ));
-            // This task replaces the connections when another server becomes the primary.
             let following = switch_over::follow(shared.connections.clone(), main, shared.options.heartbeat);
             runtime.spawn(stop.clone().run_until_cancelled_owned(following));
-            // This task closes the connections that the pool does not need.
             let shrinking = idle::shrink(shared.connections.pool.clone());
             runtime.spawn(stop.clone().run_until_cancelled_owned(shrinking));
-            // These tasks send wakes to other processes, and watch for the ends of joined transactions.
             runtime.spawn(shared.wakes.clone().run(stop.clone()));
             runtime.spawn(shared.commits.clone().run(stop.clone()));
             runtime.spawn(vacuum::run(

@@ -1,12 +1,4 @@
 //! The errors of the handle, each with the [`Outcome`] of the work that failed.
-//!
-//! A *handle* is an open `Database` with its clones. The outcome tells the caller whether the work was certainly
-//! undone, or may have been committed. A *component* is a part of Esker with its own tables, such as events or
-//! coordination. A *pooler* is a proxy such as `PgBouncer`, which may run each transaction in another session of the
-//! server.
-//!
-//! A *call* is one operation that a caller has submitted, and its *answer* is its result. Concurrent calls may be
-//! executed together, as a *batch* that commits or fails as a whole.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +10,7 @@ use crate::{
     tls,
 };
 
-/// Describes why an upgrade has failed, with advice if the role may not change the tables.
+/// Adds advice if the role may not change the tables.
 fn migration_text(cause: &tokio_postgres::Error) -> String {
     if cause.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) {
         format!("{}; {MIGRATE_ADVICE}", text(cause))
@@ -200,7 +192,6 @@ pub(crate) enum CommitPhase {
 }
 
 impl Error {
-    /// The error of a statement that failed in this phase.
     pub(crate) fn statement(source: tokio_postgres::Error, phase: CommitPhase) -> Self {
         let outcome = match phase {
             CommitPhase::Commit if !is_certainly_undone(&source) => Outcome::Unknown,

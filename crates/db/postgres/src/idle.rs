@@ -1,12 +1,11 @@
 //! Keeps the pool small while it has little to do (DB-34).
 //!
-//! Closing unused connections is not enough. Background tasks often poll at the same moment, and would use or
-//! reopen a connection each. So while the pool is idle, *calls* (database operations) queue for the connections that it
-//! has kept.
+//! Closing unused connections is not enough. Background tasks often poll at the same moment, and
+//! would use or reopen a connection each. So while the pool is idle, a call first takes one of
+//! [`KEPT_CONNECTIONS`] permits. A long wait for a permit, or much use of the connections, ends the
+//! idle state at once.
 //!
-//! A background task (`shrink`) checks the pool's load at intervals, and closes spare connections. While the pool is
-//! idle, a call first takes one of `KEPT_CONNECTIONS` permits. A long wait for a permit, or much use of the
-//! connections, ends the idle state at once.
+//! [`shrink`] checks the pool's load at intervals, and closes spare connections.
 
 use std::{
     sync::{
@@ -23,7 +22,6 @@ use tokio::{
 
 use crate::pool::Pool;
 
-/// The time between two checks of the load.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A pool is idle if all its connections together were in use for less than this between two checks.
@@ -32,7 +30,6 @@ const IDLE_BELOW: Duration = Duration::from_millis(500);
 /// The time after which even a busy pool closes a connection that it has not used.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The number of connections that an idle pool keeps open.
 const KEPT_CONNECTIONS: usize = 2;
 
 /// A call waits for a permit as long as a new connection would take, within these limits.
@@ -137,7 +134,6 @@ fn spare_connections(open: usize, free: usize) -> usize {
     open.saturating_sub(KEPT_CONNECTIONS).min(free.saturating_sub(1))
 }
 
-/// Returns `true` if a spare connection should be closed.
 fn is_unneeded(is_pool_idle: bool, unused_for: Duration) -> bool {
     is_pool_idle || unused_for >= UNUSED_TIMEOUT
 }
@@ -160,7 +156,8 @@ mod tests {
         let mut options = Options::default();
         let url = "postgres://me@localhost/app?sslmode=disable";
         let target = Target::parse(url, &mut options, &|_| None).unwrap();
-        let pool = Pool::builder(Manager::new(target, false, &options))
+        let is_behind_pooler = true;
+        let pool = Pool::builder(Manager::new(target, &options, is_behind_pooler))
             .build()
             .unwrap();
         tokio::spawn(shrink(pool.clone()));

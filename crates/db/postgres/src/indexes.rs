@@ -28,7 +28,10 @@ pub struct DeferredIndex {
 /// The shortest pause before checking again on an index that another process builds.
 const MIN_RECHECK_PAUSE: Duration = Duration::from_millis(100);
 
-/// The index's state: 1 valid, 2 being built, 0 left unusable by a build that was interrupted.
+const VALID: i32 = 1;
+const BEING_BUILT: i32 = 2;
+
+/// Selects [`VALID`], [`BEING_BUILT`], or 0 after an interrupted build.
 const INDEX_STATE: &str = "SELECT CASE WHEN i.indisvalid THEN 1 WHEN EXISTS \
     (SELECT 1 FROM pg_stat_progress_create_index p WHERE p.index_relid = c.oid) THEN 2 ELSE 0 END \
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace JOIN pg_index i ON i.indexrelid = c.oid \
@@ -80,24 +83,22 @@ async fn build_missing(connections: &Connections, indexes: &[DeferredIndex]) -> 
             .await?;
 
         match found.first().map(|row| row.get::<_, i32>(0)) {
-            // The index is valid.
-            Some(1) => continue,
-            // Another process is building the index.
-            Some(2) => {
+            Some(VALID) => continue,
+            Some(BEING_BUILT) => {
                 ready = false;
                 continue;
             }
             // An interrupted build has left the index invalid.
             Some(_) => {
                 connections
-                    .run_alone(&format!("DROP INDEX CONCURRENTLY IF EXISTS {{schema}}.{name}"))
+                    .run_outside_transaction(&format!("DROP INDEX CONCURRENTLY IF EXISTS {{schema}}.{name}"))
                     .await?;
             }
             None => {}
         }
 
         connections
-            .run_alone(&format!(
+            .run_outside_transaction(&format!(
                 "CREATE INDEX CONCURRENTLY IF NOT EXISTS {name} ON {{schema}}.{on}"
             ))
             .await?;

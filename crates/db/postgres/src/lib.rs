@@ -6,7 +6,7 @@
 //! [`Schema`], and all tables are in one Postgres schema. Concurrent calls of one kind can share a statement and a commit
 //! ([`Batcher`]). A transaction that spans several awaits, and several components, is [`Database::begin`].
 //!
-//! No statement depends on a session, so a transaction pooler may stand before the server. The listening connection then needs
+//! No statement depends on a session, so the server may be behind a transaction pooler. The listening connection then needs
 //! a URL of its own ([`Options::listener_url`]).
 //!
 //! ```no_run
@@ -35,9 +35,19 @@
 //! # }
 //! ```
 //!
+//! # Terms
+//!
+//! - A *pooler* is a proxy such as `PgBouncer`, which may run each transaction in another session of the server.
+//!   Behind one, each transaction carries its own settings.
+//! - A *template* is SQL in which `{schema}` stands for the schema's quoted name.
+//! - A process or a server is *silent* if it is frozen or cut off, and so neither answers nor closes its connections.
+//! - [`TransactionMode`] explains *held* and *short* transactions.
+//!
 //! # Code map
 //!
-//! - `database.rs`: the handle. `connections.rs`: the pool, which `idle.rs` shrinks.
+//! - `database.rs`: the handle. `transaction.rs`: its transactions.
+//! - `connections.rs`: the pool, which `idle.rs` shrinks. `connections/statements.rs`: single statements.
+//! - `switch_over.rs`: replaces the connections when another server becomes the primary.
 //! - `liveness.rs`: pings for idle connections. `silence.rs`: the limits with which the server ends a silent session.
 //! - `standbys.rs`: the trial commit that shows whether a synchronous standby answers.
 //! - `conninfo.rs`: libpq's parameters, which `target_parsing.rs` interprets. `tls/`: certificates.
@@ -45,7 +55,7 @@
 //! - `batch.rs`: calls that share a statement and a commit. `eager.rs` lets a caller start its batch itself.
 //! - `listener.rs` and `wakes.rs`: notifications. `commits.rs` sends them after an application's commits.
 //! - `schema.rs`: components and their versions. `indexes.rs`: indexes that are built later.
-//! - `lock_tries.rs`: how an upgrade takes its table locks.
+//! - `schema/migration.rs`: an upgrade. `lock_tries.rs`: how it takes its table locks.
 
 pub use tokio_postgres;
 

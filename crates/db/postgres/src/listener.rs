@@ -1,35 +1,30 @@
 //! The listening connection, which receives the wakes of other processes (CW-08).
 //!
-//! A *wake* is a hint to read the database again. It carries no data, and travels between processes as a Postgres
-//! notification on a channel. Each *handle* (an open `Database`, whose state is `Shared`) has a *hub*, which passes
-//! the wakes on to the *listeners*: the `WakeReceiver`s in this process. The type `Listener` creates those receivers.
-//!
 //! One task owns the connection, and is in one of two modes:
 //!
-//! - It *listens* (`serve`) if a test notification, the *probe*, has arrived after connecting. The test is needed
-//!   because `LISTEN` also succeeds behind a transaction pooler that never delivers a notification.
-//! - Otherwise it *polls* (`poll`): it wakes all listeners at intervals, and later tries to listen again.
+//! - It listens ([`ListenerTask::serve`]) if a test notification, the *probe*, has arrived after connecting. The test
+//!   is needed because `LISTEN` also succeeds behind a pooler that never delivers a notification.
+//! - Otherwise it polls ([`ListenerTask::poll`]): it wakes all listeners at intervals, and later tries to listen again.
 //!
-//! Postgres keeps no notifications for a lost connection. So after reconnecting, the task first listens to
-//! every channel again, and then wakes all listeners.
-//!
-//! In a *switch-over*, another server becomes the primary, so the task must connect again. The watch channel
-//! `switch_overs` changes with each one. `Connections::in_time` applies the handle's operation timeout to a future.
+//! Postgres keeps no notifications for a lost connection. So after reconnecting, which a switch-over also causes, the
+//! task first listens to every channel again, and then wakes all listeners.
+
+mod session;
 
 use std::{
-    collections::{HashMap, HashSet},
-    future::poll_fn,
+    collections::HashMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
 use esker_db_api::{Backoff, Channel, RESERVED, WakeHub, WakeReceiver};
 use tokio::{
-    sync::{Notify, mpsc, oneshot, watch},
+    sync::{mpsc, oneshot, watch},
     time::{interval, sleep, timeout},
 };
-use tokio_postgres::{AsyncMessage, Client, Notification, types::Type};
+use tokio_postgres::types::Type;
 
+use self::session::ListeningSession;
 use crate::{
     Error, presence,
     shared::Shared,
@@ -78,7 +73,6 @@ impl ListenRequest {
 
 /// The callers' side of the listening connection.
 pub(crate) struct Listener {
-    /// The queue of the task that owns the connection.
     requests: mpsc::Sender<ListenRequest>,
     mode: watch::Receiver<WakeMode>,
     channels: Arc<Channels>,
@@ -89,14 +83,13 @@ impl Listener {
     pub(crate) async fn start(shared: &Arc<Shared>, target: Target) -> Result<Self, Error> {
         let (sender, requests) = mpsc::channel(MAX_REQUESTS);
         let (mode, current) = watch::channel(WakeMode::Reconnecting);
-        // `origin` is a random text that identifies this handle, so no other handle uses this channel.
-        let probe = Channel::new(format!("{RESERVED}probe:{}", shared.wakes.origin));
-        let probe = shared.connections.channel_name(&probe);
+        let probe_channel = Channel::new(format!("{RESERVED}probe:{}", shared.wakes.origin));
+        let probe_channel = shared.connections.channel_name(&probe_channel);
         let channels = Arc::<Channels>::default();
         let task = ListenerTask {
             target,
             channels: channels.clone(),
-            probe,
+            probe_channel,
             mode,
             shared: shared.clone(),
         };
@@ -146,24 +139,11 @@ impl Channels {
 
 /// The task that keeps the listening connection.
 struct ListenerTask {
-    /// The servers to connect to.
     target: Target,
     channels: Arc<Channels>,
-    /// The Postgres name of this handle's private channel for probes.
-    probe: String,
+    probe_channel: String,
     mode: watch::Sender<WakeMode>,
     shared: Arc<Shared>,
-}
-
-/// An open listening connection.
-struct ListeningSession {
-    client: Client,
-    /// The Postgres names of the channels for which this connection has run `LISTEN`.
-    listened: HashSet<String>,
-    /// Resolves at the end of the connection.
-    ended: oneshot::Receiver<()>,
-    /// Signalled each time that a probe arrives.
-    probed: Arc<Notify>,
 }
 
 impl ListenerTask {
@@ -211,9 +191,8 @@ impl ListenerTask {
         let is_standby = recovery.first().is_some_and(|row| row.get(0));
         let was_standby = self.shared.is_standby.swap(is_standby, Relaxed);
         if is_standby != was_standby {
-            // The server's role has changed, so the pool may have connections to both the former and the new primary.
-            // This starts the search for the primary.
-            connections.switch_over().suspect();
+            // The pool may now have connections to both the former and the new primary.
+            connections.switch_over().report_read_only();
         }
         if is_standby {
             self.mode.send_replace(WakeMode::Polling);
@@ -221,41 +200,18 @@ impl ListenerTask {
         }
 
         let mut switch_overs = connections.switch_over().generations();
-        // The driver has a time limit for the network, but not for the server's first answer.
-        let (client, mut connection) = connections.in_time(Box::pin(self.target.connect())).await?;
-        let probed = Arc::new(Notify::new());
-        let (end, ended) = oneshot::channel::<()>();
-        let router = NotificationRouter {
-            probe: self.probe.clone(),
-            probed: probed.clone(),
-            channels: self.channels.clone(),
-            shared: self.shared.clone(),
-        };
-        // This task drives the connection. Dropping `end` tells the session that the connection has ended.
-        self.shared.runtime.spawn(async move {
-            while let Some(Ok(message)) = poll_fn(|cx| connection.poll_message(cx)).await {
-                if let AsyncMessage::Notification(notification) = message {
-                    router.receive(&notification);
-                }
-            }
-            drop(end);
-        });
-
-        let mut session = ListeningSession {
-            client,
-            listened: HashSet::new(),
-            ended,
-            probed,
-        };
+        let mut session = ListeningSession::open(self).await?;
         connections
-            .in_time(session.listen(vec![self.probe.clone()]))
+            .with_timeout(session.listen(vec![self.probe_channel.clone()]))
             .await?;
 
         let limit = self.shared.options.probe_timeout;
         // The probe uses another connection, as a pooler may deliver a notification only to its sender.
-        connections.write(PROBE, &[(&self.probe, Type::TEXT)]).await?;
-        let probe = tokio::select! {
-            probe = timeout(limit, session.probed.notified()) => probe,
+        connections
+            .write(PROBE, &[(&self.probe_channel, Type::TEXT)])
+            .await?;
+        let arrival = tokio::select! {
+            arrival = timeout(limit, session.probe_arrived.notified()) => arrival,
             // After a switch-over, the probe may have gone to another server than the one this connection listens to.
             // The switch-over also ends the polling, so the next attempt follows at once.
             _ = switch_overs.changed() => {
@@ -263,7 +219,7 @@ impl ListenerTask {
                 return Ok(None);
             }
         };
-        if probe.is_err() {
+        if arrival.is_err() {
             self.mode.send_replace(WakeMode::Polling);
             tracing::warn!(
                 ?limit,
@@ -285,9 +241,11 @@ impl ListenerTask {
                 .apply(&session.client, SettingScope::Session)
                 .await?)
         };
-        connections.in_time(set_timeouts).await?;
+        connections.with_timeout(set_timeouts).await?;
         self.forget_unused();
-        connections.in_time(session.listen(self.channels.names())).await?;
+        connections
+            .with_timeout(session.listen(self.channels.names()))
+            .await?;
         self.mode.send_replace(WakeMode::Listening);
         Ok(Some(session))
     }
@@ -316,7 +274,7 @@ impl ListenerTask {
             let connected = loop {
                 tokio::select! {
                     connected = &mut attempt => break connected,
-                    Some(request) = requests.recv() => self.complete(request),
+                    Some(request) = requests.recv() => self.complete_unlistened(request),
                 }
             };
 
@@ -324,7 +282,7 @@ impl ListenerTask {
             let connected = match connected {
                 Ok(Some(mut session)) => {
                     let listening = session.listen(self.channels.names());
-                    let listening = self.shared.connections.in_time(listening).await;
+                    let listening = self.shared.connections.with_timeout(listening).await;
                     listening.map(|()| Some(session))
                 }
                 other => other,
@@ -348,9 +306,9 @@ impl ListenerTask {
         switch_overs: &mut watch::Receiver<u64>,
     ) {
         let heartbeat = self.shared.options.heartbeat;
-        let mut beats = interval(heartbeat);
+        let mut ticks = interval(heartbeat);
         // An interval's first tick would come at once.
-        beats.reset();
+        ticks.reset();
 
         loop {
             tokio::select! {
@@ -366,7 +324,7 @@ impl ListenerTask {
                     let listening = async {
                         session.listen(names).await?;
                         // A new receiver must not get a notification that was committed before its request (CW-01).
-                        session.catch_up(&self.probe).await
+                        session.catch_up(&self.probe_channel).await
                     };
                     let listening = timeout(heartbeat, listening).await;
 
@@ -381,15 +339,14 @@ impl ListenerTask {
                         Err(_) => return tracing::warn!("the listening connection is not responding"),
                     }
                 }
-                _ = beats.tick() => {
+                _ = ticks.tick() => {
                     let beat = async {
                         session.unlisten(self.forget_unused()).await?;
                         self.is_on_former_primary(&session).await
                     };
                     match timeout(heartbeat, beat).await {
                         Ok(Ok(false)) => {}
-                        // `suspect` starts the search for the new primary.
-                        Ok(Ok(true)) => return self.shared.connections.switch_over().suspect(),
+                        Ok(Ok(true)) => return self.shared.connections.switch_over().report_read_only(),
                         Ok(Err(error)) => return tracing::warn!(%error, "the listening connection failed"),
                         Err(_) => return tracing::warn!("the listening connection is not responding"),
                     }
@@ -411,7 +368,7 @@ impl ListenerTask {
         requests: &mut mpsc::Receiver<ListenRequest>,
         switch_overs: &mut watch::Receiver<u64>,
     ) {
-        let mut beats = interval(self.shared.options.poll_interval);
+        let mut ticks = interval(self.shared.options.poll_interval);
         let until = sleep(if self.shared.is_standby.load(Relaxed) {
             STANDBY_LISTEN_RETRY
         } else {
@@ -423,11 +380,11 @@ impl ListenerTask {
             tokio::select! {
                 _ = switch_overs.changed() => return,
                 () = &mut until => return,
-                _ = beats.tick() => {
+                _ = ticks.tick() => {
                     self.shared.stats.polls.increment();
                     self.shared.wakes.hub.wake_all();
                 }
-                Some(request) = requests.recv() => self.complete(request),
+                Some(request) = requests.recv() => self.complete_unlistened(request),
             }
         }
     }
@@ -439,8 +396,8 @@ impl ListenerTask {
         name
     }
 
-    /// Registers the request's channel and answers the caller, without running `LISTEN`. The next connection does that.
-    fn complete(&self, request: ListenRequest) {
+    /// Answers the caller without running `LISTEN`. The next connection does that.
+    fn complete_unlistened(&self, request: ListenRequest) {
         self.register(&request.channel);
         request.complete(&self.shared.wakes.hub);
     }
@@ -452,71 +409,5 @@ impl ListenerTask {
             .extract_if(|_, channel| !self.shared.wakes.hub.has_listeners_on(channel))
             .map(|(name, _)| name)
             .collect()
-    }
-}
-
-impl ListeningSession {
-    /// Runs `LISTEN` for those of the channels that this connection does not listen to yet.
-    async fn listen(&mut self, names: Vec<String>) -> Result<(), Error> {
-        let fresh = names
-            .into_iter()
-            .filter(|name| !self.listened.contains(name))
-            .collect();
-        self.listened.extend(self.each("LISTEN", fresh).await?);
-        Ok(())
-    }
-
-    async fn unlisten(&mut self, names: Vec<String>) -> Result<(), Error> {
-        for name in self.each("UNLISTEN", names).await? {
-            self.listened.remove(&name);
-        }
-        Ok(())
-    }
-
-    /// Waits for all notifications that were sent before this call. Notifications arrive in commit order, so
-    /// it suffices to send a probe and wait for that.
-    async fn catch_up(&self, probe: &String) -> Result<(), Error> {
-        self.client.query_typed(PROBE, &[(probe, Type::TEXT)]).await?;
-        self.probed.notified().await;
-        Ok(())
-    }
-
-    /// Runs the command for each name in one round trip, and returns the names.
-    async fn each(&self, command: &str, names: Vec<String>) -> Result<Vec<String>, Error> {
-        if !names.is_empty() {
-            let quoted = |name: &String| format!("{command} \"{}\"", name.replace('"', "\"\""));
-            let script: Vec<String> = names.iter().map(quoted).collect();
-            self.client.batch_execute(&script.join(";")).await?;
-        }
-        Ok(names)
-    }
-}
-
-/// Turns notifications into wakes.
-struct NotificationRouter {
-    /// The Postgres name of this handle's private channel for probes.
-    probe: String,
-    /// Tells the session that a probe has arrived.
-    probed: Arc<Notify>,
-    channels: Arc<Channels>,
-    shared: Arc<Shared>,
-}
-
-impl NotificationRouter {
-    fn receive(&self, notification: &Notification) {
-        if notification.channel() == self.probe {
-            self.probed.notify_one();
-            return;
-        }
-        // The origin is the payload that marks this handle's own wakes. Those reached the listeners of this process
-        // before they were sent.
-        if notification.payload() == self.shared.wakes.origin {
-            return;
-        }
-
-        let channel = self.channels.lock().get(notification.channel()).cloned();
-        if let Some(channel) = channel {
-            self.shared.wakes.hub.wake(&channel);
-        }
     }
 }

@@ -7,9 +7,8 @@
 //!
 //! Connections usually go silent together, so one timeout discards all others. A call then does not wait for each in turn.
 //!
-//! The pool counts these timeouts, and each connection remembers the count at its last checkout. The pool discards a
-//! connection whose count is out of date. A *coordination store* is the part of Esker that has the job queues and
-//! locks.
+//! The pool counts these timeouts, and each connection remembers the count at its last checkout.
+//! The pool discards a connection whose count is out of date.
 
 use std::{
     pin::pin,
@@ -32,7 +31,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Makes a handle ping its idle connections before it uses them.
 pub fn ping_idle_connections(database: &Database) {
     let manager = database.shared().connections.pool.manager();
-    manager.liveness.is_enabled.store(true, Relaxed);
+    manager.liveness.pings_idle_connections.store(true, Relaxed);
 }
 
 /// Runs a read that takes the server almost no time, and that other work queues behind. While it has no answer, it is
@@ -43,7 +42,6 @@ pub async fn read_promptly(
     template: &str,
     parameters: &[Parameter<'_>],
 ) -> Result<Vec<Row>, Error> {
-    // The time after which a server that should answer at once counts as silent: three seconds at most.
     let patience = patience(database);
     let read = |limit| database.read_planned(planner, limit, template, parameters);
     // The first attempt is limited only by the operation timeout.
@@ -74,8 +72,7 @@ pub async fn read_promptly(
 /// Decides whether the connections of one pool can still be used.
 #[derive(Default)]
 pub(crate) struct Liveness {
-    /// True if idle connections are pinged.
-    is_enabled: AtomicBool,
+    pings_idle_connections: AtomicBool,
     /// The number of times that a connection was found silent. Connections from before the last time are discarded.
     silences: AtomicU64,
 }
@@ -90,7 +87,6 @@ pub(crate) struct Checkout {
 }
 
 impl Liveness {
-    /// Returns the record for a connection that is taken from the pool now.
     pub(crate) fn checkout(&self) -> Checkout {
         Checkout {
             time: SystemTime::now(),
@@ -108,7 +104,9 @@ impl Liveness {
         if last.silences != self.silences.load(Relaxed) {
             return false;
         }
-        if !self.is_enabled.load(Relaxed) || last.time.elapsed().is_ok_and(|idle| idle < PING_AFTER) {
+        if !self.pings_idle_connections.load(Relaxed)
+            || last.time.elapsed().is_ok_and(|idle| idle < PING_AFTER)
+        {
             return true;
         }
 
@@ -147,7 +145,7 @@ mod tests {
             liveness.is_alive(&client, unused_for(60_000)).await,
             "pings are off"
         );
-        liveness.is_enabled.store(true, Relaxed);
+        liveness.pings_idle_connections.store(true, Relaxed);
         assert!(liveness.is_alive(&client, unused_for(300)).await);
 
         let other_connection = liveness.checkout();

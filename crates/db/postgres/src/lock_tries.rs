@@ -3,13 +3,12 @@
 //! A request for a lock makes all later requests wait behind it. An upgrade that waited for a dump would
 //! therefore stop the application. So it gives up quickly, rolls back, pauses, and tries again.
 //!
-//! An *upgrade* changes the definitions of Esker's tables in one transaction (`schema.rs`), and a *try* is one attempt
-//! at that transaction. After a failed try, there are two cases:
+//! A *try* is one attempt at the upgrade's transaction. After a failed try, there are two cases:
 //!
-//! - One of the earlier transactions still holds its lock, as a dump does. A longer wait would only stall the
-//!   application, so the next try is short again.
-//! - All earlier lock holders are gone, and new ones have taken their place. The next try waits longer, so that the
-//!   running transactions can end while new ones queue behind the upgrade.
+//! - One of the earlier transactions still holds its lock, as a dump does. A longer wait would only
+//!   stall the application, so the next try is short again.
+//! - All earlier lock holders are gone, and new ones have taken their place. The next try waits
+//!   longer, so that the running transactions can end while new ones queue behind the upgrade.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -21,7 +20,6 @@ const SHORT_WAIT: Duration = Duration::from_millis(100);
 
 /// The pause after a try, as a multiple of the try's duration. The application thus runs freely for most of the time.
 const PAUSE_FACTOR: u32 = 4;
-/// The longest pause after a try.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// The number of transactions that a message names.
@@ -79,16 +77,13 @@ pub(crate) struct LockTries {
     patience: Duration,
     /// The time at which the tries end. `None` until the first has failed.
     deadline: Option<Instant>,
-    /// The pause before the next try.
-    pause: Duration,
-    /// The time for which the next try waits for each lock.
-    limit: Duration,
+    next_pause: Duration,
+    lock_timeout: Duration,
     /// The wait of the last long try. The next long try waits 1.5 times as long.
-    longest_limit: Duration,
+    longest_lock_timeout: Duration,
     /// The transactions that have held their locks since an earlier try.
     blockers: Vec<LockHolder>,
-    /// True once the log has named the blockers.
-    has_warned: bool,
+    has_logged_blockers: bool,
 }
 
 impl LockTries {
@@ -96,11 +91,11 @@ impl LockTries {
         Self {
             patience,
             deadline: None,
-            pause: Duration::ZERO,
-            limit: SHORT_WAIT,
-            longest_limit: SHORT_WAIT,
+            next_pause: Duration::ZERO,
+            lock_timeout: SHORT_WAIT,
+            longest_lock_timeout: SHORT_WAIT,
             blockers: Vec::new(),
-            has_warned: false,
+            has_logged_blockers: false,
         }
     }
 
@@ -115,25 +110,27 @@ impl LockTries {
     /// at a time. So other processes that want to upgrade do not fill the pause with their own tries.
     pub(crate) fn prelude(&self) -> Option<String> {
         let rest = self.deadline?.saturating_duration_since(Instant::now());
-        let seconds = self.pause.min(rest).as_secs_f64();
+        let seconds = self.next_pause.min(rest).as_secs_f64();
         Some(format!("SELECT pg_sleep({seconds}); {STOP_VACUUMS}"))
     }
 
     /// The statement that limits a try's waits. The server ends them by itself, even if this process is gone.
-    pub(crate) fn set_limit(&self) -> String {
-        let limit = self.limit.min(self.patience).as_millis();
-        format!("SET LOCAL lock_timeout = {}", limit.clamp(1, i32::MAX as u128))
+    pub(crate) fn set_lock_timeout(&self) -> String {
+        let lock_timeout = self.lock_timeout.min(self.patience).as_millis();
+        format!(
+            "SET LOCAL lock_timeout = {}",
+            lock_timeout.clamp(1, i32::MAX as u128)
+        )
     }
 
-    /// Plans the next try after one that has failed. `took` is the duration of the failed try, and `holders` are the
-    /// transactions that have locks now. Returns `false` if the time is up.
-    pub(crate) fn retry(&mut self, took: Duration, holders: Vec<LockHolder>) -> bool {
+    /// Plans the try after a failed one. Returns `false` if the time is up.
+    pub(crate) fn retry(&mut self, failed_try_duration: Duration, holders: Vec<LockHolder>) -> bool {
         let is_first = self.deadline.is_none();
         let deadline = *self
             .deadline
             .get_or_insert_with(|| Instant::now() + self.patience.min(Duration::from_hours(24)));
-        self.pause = (took * PAUSE_FACTOR).min(LONGEST_PAUSE);
-        self.limit = SHORT_WAIT;
+        self.next_pause = (failed_try_duration * PAUSE_FACTOR).min(LONGEST_PAUSE);
+        self.lock_timeout = SHORT_WAIT;
 
         let current: BTreeSet<&String> = holders.iter().map(|holder| &holder.transaction).collect();
         self.blockers
@@ -141,11 +138,11 @@ impl LockTries {
         if self.blockers.is_empty() {
             // Transactions that come and go may always overlap. Only a longer wait gets past those.
             if !is_first {
-                self.longest_limit += self.longest_limit / 2;
-                self.limit = self.longest_limit;
+                self.longest_lock_timeout += self.longest_lock_timeout / 2;
+                self.lock_timeout = self.longest_lock_timeout;
             }
             self.blockers = holders;
-        } else if !std::mem::replace(&mut self.has_warned, true) {
+        } else if !std::mem::replace(&mut self.has_logged_blockers, true) {
             tracing::warn!("the upgrade of the tables waits for {}", self.blockers());
         }
         Instant::now() < deadline
@@ -187,10 +184,10 @@ mod tests {
         ] {
             assert!(tries.retry(SHORT_WAIT, holders_named(holders)));
             assert_eq!(
-                (tries.limit.as_millis(), &*tries.blockers()),
+                (tries.lock_timeout.as_millis(), &*tries.blockers()),
                 (limit_ms, blockers)
             );
-            assert_eq!(tries.pause, SHORT_WAIT * 4);
+            assert_eq!(tries.next_pause, SHORT_WAIT * 4);
         }
         assert!(!LockTries::new(Duration::ZERO).retry(SHORT_WAIT, Vec::new()));
     }
@@ -199,7 +196,7 @@ mod tests {
     async fn db_49_a_pause_takes_four_times_as_long_as_its_try_but_at_most_five_seconds() {
         let mut tries = LockTries::new(Duration::from_secs(40));
         assert_eq!(tries.prelude(), None);
-        assert_eq!(tries.set_limit(), "SET LOCAL lock_timeout = 100");
+        assert_eq!(tries.set_lock_timeout(), "SET LOCAL lock_timeout = 100");
 
         for (took_ms, seconds) in [(250, "1"), (1200, "4.8"), (1300, "5")] {
             tries.retry(Duration::from_millis(took_ms), holders_named("a"));
@@ -212,7 +209,10 @@ mod tests {
 
         for (holders, limit_ms) in [("b", 150), ("b", 100)] {
             tries.retry(SHORT_WAIT, holders_named(holders));
-            assert_eq!(tries.set_limit(), format!("SET LOCAL lock_timeout = {limit_ms}"));
+            assert_eq!(
+                tries.set_lock_timeout(),
+                format!("SET LOCAL lock_timeout = {limit_ms}")
+            );
         }
     }
 

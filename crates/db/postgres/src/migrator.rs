@@ -1,11 +1,5 @@
 //! The parts of `esker migrate` besides opening a store: reading its versions, printing the SQL of its migrations, and
 //! granting rights (DB-29).
-//!
-//! A *store* is Esker's tables in one Postgres schema. A *component* is a part of Esker with its own tables, such as
-//! events or coordination. A `Schema` value describes the tables of one component.
-//!
-//! Each component's tables have a *version*, which the store records in a table of its own. In SQL text, `{schema}`
-//! stands for the name of the Postgres schema.
 
 use std::sync::Arc;
 
@@ -17,7 +11,7 @@ use crate::{
     connections::Connections,
     conninfo::process_environment,
     indexes,
-    schema::{self, SHARED, VERSIONS},
+    schema::{self, CREATE_VERSIONS_TABLE, SHARED_SCRIPTS},
     target::Target,
 };
 
@@ -77,7 +71,6 @@ impl Migrator {
     /// Returns the SQL that brings a store from the versions `found` up to date with `schemas`. It is empty if the
     /// store is up to date already.
     pub fn script(&self, found: &Versions, schemas: &[Schema]) -> Result<String, Error> {
-        // For each missing or old component: create or upgrade its tables, index them, and record its new version.
         let mut statements = Vec::new();
         for (schema, from) in schema::pending(&self.options.schema, found, schemas)? {
             statements.extend(schema.refuse_live_workers(from));
@@ -92,11 +85,12 @@ impl Migrator {
         // Creating a schema needs a right that using one does not, even with `IF NOT EXISTS`.
         let create = unless_exists("to_regnamespace('{schema}')", "CREATE SCHEMA {schema}");
         // Each script that all components share runs only if the function that it creates is missing.
-        let shared = SHARED
+        let shared = SHARED_SCRIPTS
             .map(|(function, script)| unless_exists(&format!("to_regproc('{{schema}}.{function}')"), script));
-        // These statements run before those of the components. `VERSIONS` creates the table of versions.
-        let first = [create, format!("{VERSIONS};")].into_iter().chain(shared);
-        Ok(self.in_schema(&first.chain(statements).collect::<Vec<_>>().join("\n")))
+        let preamble = [create, format!("{CREATE_VERSIONS_TABLE};")]
+            .into_iter()
+            .chain(shared);
+        Ok(self.fill_template(&preamble.chain(statements).collect::<Vec<_>>().join("\n")))
     }
 
     /// The statements that let a role use and vacuum the store, but not change its tables (DB-36).
@@ -108,7 +102,7 @@ impl Migrator {
             "EXECUTE ON ALL FUNCTIONS IN SCHEMA {schema}",
         ];
         let role = role.replace('"', "\"\"");
-        let grant = |right| format!("GRANT {} TO \"{role}\";", self.in_schema(right));
+        let grant = |right| format!("GRANT {} TO \"{role}\";", self.fill_template(right));
 
         let mut statements = Vec::from(rights.map(grant));
         statements.push(from_version_17(&grant(
@@ -152,13 +146,11 @@ impl Migrator {
         Ok(())
     }
 
-    /// Opens a new pool of connections, with counters of its own that nothing reads.
     async fn connect(&self) -> Connections {
         Connections::open(&self.target, &self.options, Arc::default()).await
     }
 
-    /// Replaces `{schema}` with the schema's quoted name.
-    fn in_schema(&self, template: &str) -> String {
+    fn fill_template(&self, template: &str) -> String {
         template.replace("{schema}", &format!("\"{}\"", self.options.schema))
     }
 }

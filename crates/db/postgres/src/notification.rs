@@ -1,7 +1,4 @@
 //! Notifications with a payload, which listeners outside Esker can read too (CW-01, CW-04).
-//!
-//! Each open database (a *handle*) also sends notifications of its own, to wake other processes after a commit. Their
-//! payload is the handle's *origin*, a random text by which the handle recognises and ignores them.
 
 use tokio_postgres::types::Type;
 
@@ -14,7 +11,7 @@ const MAX_PAYLOAD: usize = 7999;
 pub(crate) struct Notification {
     /// The channel's name in Postgres.
     channel: String,
-    /// The payload, followed by an empty one if it looks like an origin.
+    /// The payload, followed by an empty one if it looks like a handle's origin.
     payloads: Vec<String>,
 }
 

@@ -1,9 +1,4 @@
 //! The options of a handle, each with its default.
-//!
-//! A *handle* is an open `Database` with its clones. A *held transaction* is one that an application keeps open across
-//! several calls. A *wake* is a hint to the listeners of a channel to read the database again. It carries no data. A
-//! *waiter* is a task that waits for a wake, such as an idle worker. Wakes of other processes arrive as notifications
-//! on the *listening connection*.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! The query planner's settings for a statement.
 //!
-//! A session keeps its settings until a statement needs different ones, because setting them in a transaction takes
-//! longer than a short query. A *pooler* is a proxy such as `PgBouncer`, which may run each transaction in another
-//! session of the server. Behind one, each transaction makes its own settings (CW-08).
+//! A session keeps its settings until a statement needs different ones, because setting them in a
+//! transaction takes longer than a short query. Behind a pooler, each transaction makes its own
+//! settings (CW-08).
 
 /// The settings of [`Planner::ByIndex`], for one transaction.
 pub const BY_INDEX: &str = "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off; \

@@ -1,11 +1,10 @@
 //! Opens the pool's connections, and checks each one before it is used again.
 //!
-//! A *pooler* is a proxy such as `PgBouncer`, which may run each transaction in another session of the server. To
-//! detect one, a connection sends a random *mark* as the setting `esker.session` at its start, and reads it back. A
-//! pool that is known to be behind a pooler has no mark, and applies its settings in each transaction.
+//! To detect a pooler, a connection sends a random *mark* as the setting `esker.session` at its
+//! start, and reads it back. A pool that is known to be behind a pooler has no mark.
 //!
-//! The pool discards a connection that is closed, that no longer answers, or that is older than the last *switch-over*,
-//! in which another server became the primary.
+//! The pool discards a connection that is closed, that no longer answers, or that is older than the
+//! last switch-over.
 
 use std::{
     future::poll_fn,
@@ -42,9 +41,7 @@ pub(crate) type Pool = managed::Pool<Manager>;
 /// A connection that returns to the pool when it is dropped.
 pub(crate) struct PooledConnection {
     connection: managed::Object<Manager>,
-    /// Measures the time of use. While the pool has little load, it stays small by making calls queue for a few permits
-    /// (`idle.rs`), and this guard holds that permit. It is dropped last, so that the next call that gets the permit
-    /// finds the connection in the pool.
+    /// Dropped last, so that the next call that gets its permit finds the connection in the pool.
     _in_use: UseGuard,
 }
 
@@ -59,8 +56,8 @@ impl PooledConnection {
         })
     }
 
-    /// Removes the connection from its pool.
-    pub(crate) fn take(self) -> Connection {
+    /// Removes the connection from its pool, so that dropping it closes it.
+    pub(crate) fn detach(self) -> Connection {
         managed::Object::take(self.connection)
     }
 }
@@ -82,17 +79,14 @@ impl DerefMut for PooledConnection {
 /// A client, and the state of its session.
 pub(crate) struct Connection {
     pub(crate) client: Arc<ClientWrapper>,
-    /// The session's present settings of PostgreSQL's query planner, such as whether it must use an index.
     planner: Planner,
     /// The statements that follow each `BEGIN` behind a pooler, where the session cannot keep settings.
-    pub(crate) timeouts: String,
-    /// True if the server's `tcp_user_timeout` has Esker's value. The server then ends the session if this process
-    /// leaves a query's result unread for too long.
-    pub(crate) limits_unread: bool,
-    /// The number of times that the primary had moved to another server when this connection was opened.
+    pub(crate) local_settings: String,
+    /// True if the server's `tcp_user_timeout` has Esker's value.
+    pub(crate) has_tcp_timeout: bool,
+    /// The [`SwitchOver::generation`] in which the connection was opened.
     generation: u64,
-    /// The moment at which the connection was last taken from the pool.
-    checkout: Checkout,
+    last_checkout: Checkout,
 }
 
 impl Connection {
@@ -116,28 +110,20 @@ impl Deref for Connection {
 
 /// The pool's factory of connections, with the state that they share.
 pub(crate) struct Manager {
-    /// The servers and the database to connect to.
     target: Target,
     /// The mark that each session must have, or `None` behind a pooler.
     mark: Option<String>,
-    /// The time limit of one operation. The server's own timeouts are raised to it, so that they do not end one
-    /// earlier.
+    /// The server's own timeouts are raised to this, so that they do not end an operation earlier.
     operation_timeout: Duration,
-    /// How long the server waits for a frozen or disconnected process before it ends the session and frees its locks.
     pub(crate) silence: SilenceLimits,
-    /// Counts the moves of the primary. Connections from before the last move are discarded.
     pub(crate) switch_over: SwitchOver,
-    /// The pool's recent load, which decides whether it shrinks.
     pub(crate) load: Arc<PoolLoad>,
-    /// Finds the connections that no longer answer.
     pub(crate) liveness: Liveness,
 }
 
 impl Manager {
-    /// Creates a manager. With `marks`, each connection sets and checks a mark, and fails with `Error::Pooler` if it
-    /// leads to a pooler. Pass `false` for a pool that is known to be behind one.
-    pub(crate) fn new(mut target: Target, marks: bool, options: &Options) -> Self {
-        let mark = marks.then(|| format!("{:016x}", fastrand::u64(..)));
+    pub(crate) fn new(mut target: Target, options: &Options, is_behind_pooler: bool) -> Self {
+        let mark = (!is_behind_pooler).then(|| format!("{:016x}", fastrand::u64(..)));
         if let Some(mark) = &mark {
             target = target
                 .with_setting(&format!("esker.session={mark}"))
@@ -219,10 +205,10 @@ impl managed::Manager for Manager {
         self.load.record_connect(began.elapsed());
 
         Ok(Connection {
-            timeouts: applied.statements,
-            limits_unread: applied.limits_unread,
+            local_settings: applied.statements,
+            has_tcp_timeout: applied.has_tcp_timeout,
             generation,
-            checkout: self.liveness.checkout(),
+            last_checkout: self.liveness.checkout(),
             client: Arc::new(client),
             planner: Planner::Usual,
         })
@@ -233,8 +219,8 @@ impl managed::Manager for Manager {
             Err(RecycleError::message("the connection is closed"))
         } else if client.generation != self.switch_over.generation() {
             Err(RecycleError::message("the primary has moved"))
-        } else if self.liveness.is_alive(&client.client, client.checkout).await {
-            client.checkout = self.liveness.checkout();
+        } else if self.liveness.is_alive(&client.client, client.last_checkout).await {
+            client.last_checkout = self.liveness.checkout();
             Ok(())
         } else {
             Err(RecycleError::message("the connection does not answer"))

@@ -1,9 +1,8 @@
 //! Prepared statements, for a pool whose connections lead directly to the server.
 //!
-//! The server parses and plans a prepared statement once, not at each use. That is unsafe behind a transaction pooler,
-//! which may run the next statement in the session of another client, whose statements have the same names. So
-//! `connections.rs` gives a pool `Sessions` only if it detects no pooler. A *session* is the server's state for one
-//! connection.
+//! The server parses and plans a prepared statement once, not at each use. That is unsafe behind a
+//! pooler, which may run the next statement in the session of another client, whose statements have
+//! the same names.
 
 use std::{
     collections::HashSet,
@@ -27,9 +26,9 @@ pub fn is_behind_pooler(database: &Database) -> bool {
     database.shared().connections.is_behind_pooler()
 }
 
-/// The statements of a pool whose connections have sessions of their own.
+/// Decides which statements a pool prepares. A pool behind a pooler has none.
 #[derive(Clone, Default)]
-pub(crate) struct Sessions {
+pub(crate) struct StatementPreparer {
     hasher: RandomState,
     /// The hashes of the statement texts that any connection of the pool has used.
     seen: Arc<Mutex<HashSet<u64>>>,
@@ -37,13 +36,12 @@ pub(crate) struct Sessions {
 
 /// A statement that can be run in one round trip.
 pub(crate) enum ReadyStatement {
-    /// Prepared in this session.
-    Kept(Statement),
+    Prepared(Statement),
     /// Sent as text, together with its parameters.
     Text(String),
 }
 
-impl Sessions {
+impl StatementPreparer {
     /// Prepares a statement from its second use on. The first use sends the text, and so saves a round trip.
     pub(crate) async fn prepare(
         &self,
@@ -54,11 +52,11 @@ impl Sessions {
         if !self.has_seen(&sql) {
             return Ok(ReadyStatement::Text(sql));
         }
-        Self::keep(client, &sql, parameters).await
+        Self::prepare_cached(client, &sql, parameters).await
     }
 
     /// Prepares a statement, unless the session has it already.
-    pub(crate) async fn keep(
+    pub(crate) async fn prepare_cached(
         client: &ClientWrapper,
         sql: &str,
         parameters: &[Parameter<'_>],
@@ -71,7 +69,7 @@ impl Sessions {
         client
             .prepare_typed_cached(sql, &types)
             .await
-            .map(ReadyStatement::Kept)
+            .map(ReadyStatement::Prepared)
     }
 
     /// Records a use of this statement, and returns `true` if it was used before.
@@ -88,7 +86,7 @@ impl Sessions {
 impl ReadyStatement {
     pub(crate) async fn run(&self, client: &Client, parameters: &[Parameter<'_>]) -> Result<Vec<Row>, Error> {
         match self {
-            Self::Kept(statement) => {
+            Self::Prepared(statement) => {
                 let values: Vec<_> = parameters.iter().map(|(value, _)| *value).collect();
                 client.query(statement, &values).await
             }

@@ -1,7 +1,4 @@
 //! The state that a handle shares with its transactions and background tasks, and how it is closed.
-//!
-//! A *handle* is an open `Database` with its clones. An *operation* is work that closing the handle waits for, such as
-//! a call in a batch. A *wake* is a hint to the listeners of a channel to read the database again. It carries no data.
 
 use std::sync::{Arc, atomic::AtomicBool};
 
@@ -17,20 +14,16 @@ use crate::{
     wakes::Wakes,
 };
 
-/// The most operations at a time; further callers wait.
+/// The most [operations](Shared::enter) at a time. Further callers wait.
 const MAX_OPERATIONS: u32 = 1 << 16;
 
-/// The state of one handle.
 pub(crate) struct Shared {
     pub(crate) connections: Connections,
     pub(crate) options: Options,
     pub(crate) runtime: Handle,
     pub(crate) stats: Arc<Counters>,
-    /// Delivers wakes to this process's listeners, and sends them to other processes.
     pub(crate) wakes: Arc<Wakes>,
-    /// Sends wakes after the commits of transactions that applications run on their own connections.
     pub(crate) commits: Arc<CommitWatcher>,
-    /// Counts obsolete row versions, to decide when a table is vacuumed.
     pub(crate) dead_rows: Arc<DeadRows>,
     /// True if the server was a read-only standby at the last check.
     pub(crate) is_standby: AtomicBool,
@@ -57,7 +50,8 @@ impl Shared {
         }
     }
 
-    /// The permit of one operation. [`close`](Self::close) waits until it is dropped.
+    /// Begins an *operation*: work that [`close`](Self::close) waits for, until this permit is
+    /// dropped.
     pub(crate) async fn enter(&self) -> Result<OwnedSemaphorePermit, Error> {
         self.check_open()?;
         let permit = self.operations.clone().acquire_owned().await;
@@ -101,9 +95,9 @@ impl Shared {
         self.stop.cancel();
         let all = self.operations.acquire_many(MAX_OPERATIONS).await;
 
-        // The last wakes are sent while the connections are still open. `give_up` adds the wakes of the application's
-        // open transactions, because nothing will watch for their commits afterwards.
-        self.commits.give_up();
+        // The last wakes are sent while the connections are still open. They include those of open
+        // joined transactions, because nothing will watch for their commits afterwards.
+        self.commits.wake_all_watched();
         self.wakes.send().await;
 
         self.operations.close();

@@ -7,11 +7,8 @@
 //! | until the client reads an answer | `tcp_user_timeout`; no other timeout interrupts that wait |
 //! | for a client outside a transaction | TCP keepalives |
 //!
-//! A *short* transaction is one of Esker's own, and has a short idle timeout. [`Pings`] restart that timeout for as
-//! long as the process runs. A *held* transaction belongs to an application, and has a longer timeout and no pings.
-//!
-//! A *pooler* is a proxy such as `PgBouncer`, which may run each transaction in another session of the server. Behind
-//! one, each transaction must make its own settings.
+//! A short transaction has a short idle timeout, which [`Pings`] restart for as long as the process
+//! runs. A held transaction has a longer timeout and no pings.
 
 use std::{
     fmt::Write as _,
@@ -47,8 +44,8 @@ const SHORTEN: &str = "WITH changed AS MATERIALIZED (SELECT name, wanted, set_co
     WHERE source <> 'client' AND setting::int NOT BETWEEN 1 AND wanted) \
     SELECT name, wanted FROM changed WHERE shown <> '0'";
 
-const IDLE: &str = "idle_in_transaction_session_timeout";
-const UNREAD: &str = "tcp_user_timeout";
+const IDLE_TIMEOUT_SETTING: &str = "idle_in_transaction_session_timeout";
+const TCP_TIMEOUT_SETTING: &str = "tcp_user_timeout";
 
 /// How long the server waits for this process.
 #[derive(Debug, Clone, Copy)]
@@ -69,7 +66,7 @@ pub(crate) struct AppliedLimits {
     /// The statements that each transaction needs behind a pooler, each after a semicolon.
     pub(crate) statements: String,
     /// True if `tcp_user_timeout` has Esker's value.
-    pub(crate) limits_unread: bool,
+    pub(crate) has_tcp_timeout: bool,
 }
 
 impl SilenceLimits {
@@ -87,7 +84,10 @@ impl SilenceLimits {
     /// Behind a pooler, `scope` is `Transaction`. The call then only finds out which settings each transaction needs.
     pub(crate) async fn apply(&self, client: &Client, scope: SettingScope) -> Result<AppliedLimits, Error> {
         let is_local = scope == SettingScope::Transaction;
-        let mut settings = vec![(IDLE, millis(self.other)), (UNREAD, millis(self.unread))];
+        let mut settings = vec![
+            (IDLE_TIMEOUT_SETTING, millis(self.other)),
+            (TCP_TIMEOUT_SETTING, millis(self.unread)),
+        ];
         if !is_local {
             // These values are in seconds.
             settings.extend([("tcp_keepalives_idle", 60), ("tcp_keepalives_interval", 10)]);
@@ -104,7 +104,7 @@ impl SilenceLimits {
         for row in client.query_typed(SHORTEN, &parameters).await? {
             let name: &str = row.get(0);
             let value: i32 = row.get(1);
-            applied.limits_unread |= name == UNREAD;
+            applied.has_tcp_timeout |= name == TCP_TIMEOUT_SETTING;
             if is_local {
                 let _ = write!(applied.statements, "; SET LOCAL {name} = {value}");
             }
@@ -114,18 +114,17 @@ impl SilenceLimits {
 
     /// The statement that gives a transaction the short limit.
     pub(crate) fn for_short(&self) -> String {
-        format!("SET LOCAL {IDLE} = {}", millis(self.short))
+        format!("SET LOCAL {IDLE_TIMEOUT_SETTING} = {}", millis(self.short))
     }
 
-    /// The statements that give a transaction the limit of a held one.
-    /// `limits_unread` says that Esker has set the connection's `tcp_user_timeout`, which must then not end the
-    /// transaction earlier.
-    pub(crate) fn for_held(&self, limits_unread: bool) -> String {
-        let mut statements = format!("SET LOCAL {IDLE} = {}", millis(self.held));
-        if limits_unread {
+    /// The statements that give a transaction the limit of a held one. A `tcp_user_timeout` that Esker has set
+    /// must not end it earlier.
+    pub(crate) fn for_held(&self, has_tcp_timeout: bool) -> String {
+        let mut statements = format!("SET LOCAL {IDLE_TIMEOUT_SETTING} = {}", millis(self.held));
+        if has_tcp_timeout {
             let _ = write!(
                 statements,
-                "; SET LOCAL {UNREAD} = {}",
+                "; SET LOCAL {TCP_TIMEOUT_SETTING} = {}",
                 millis(self.held.max(self.unread))
             );
         }
@@ -170,7 +169,6 @@ impl Pings {
         Self { state, task }
     }
 
-    /// Records that the transaction was used, so that the pings continue.
     pub(crate) fn note_use(&self) {
         lock(&self.state).last_use = Instant::now();
     }
@@ -234,7 +232,7 @@ mod tests {
         for (idle_transaction, unread_ms) in [(14, 15_000), (16, 16_000)] {
             let statements = limits(5, idle_transaction, 40).for_held(true);
             assert!(
-                statements.ends_with(&format!("{UNREAD} = {unread_ms}")),
+                statements.ends_with(&format!("{TCP_TIMEOUT_SETTING} = {unread_ms}")),
                 "{statements}"
             );
         }

@@ -18,8 +18,6 @@ const TRIAL: &str = "SELECT FROM {schema}.history WHERE {schema}.waits_for_stand
 const TIME_LIMIT: Duration = Duration::from_secs(3);
 
 /// The time after which a server that should answer at once counts as silent.
-///
-/// It is at most `silence().short`, the time for which the server lets one of Esker's short transactions stay idle.
 pub fn patience(database: &Database) -> Duration {
     TIME_LIMIT.min(database.shared().connections.silence().short)
 }

@@ -1,7 +1,4 @@
 //! Counters of one handle.
-//!
-//! A *handle* is an open `Database` with its clones. A *wake* is a hint to the listeners of a channel to read the
-//! database again. It carries no data. Wakes of other processes arrive as notifications on the *listening connection*.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -44,7 +41,7 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    /// Reads the counters. `channels` is the number of channels with listeners.
+    /// Reads the counters.
     pub(crate) fn stats(&self, channels: usize) -> Stats {
         Stats {
             statements: self.statements.get(),

@@ -22,16 +22,14 @@ const MIN_ATTEMPT_INTERVAL: Duration = Duration::from_millis(500);
 /// The state that the pool, the connection for `LISTEN` and [`follow`] share.
 #[derive(Default)]
 pub(crate) struct SwitchOver {
-    /// Signalled when a connection is found read-only.
-    read_only: Notify,
-    /// The number of switch-overs so far.
+    read_only_reported: Notify,
     generation: watch::Sender<u64>,
 }
 
 impl SwitchOver {
-    /// Reports that a connection is read-only.
-    pub(crate) fn suspect(&self) {
-        self.read_only.notify_one();
+    /// Starts the search for the new primary.
+    pub(crate) fn report_read_only(&self) {
+        self.read_only_reported.notify_one();
     }
 
     /// The number of switch-overs so far. Connections of an earlier generation are closed instead of being used again.
@@ -44,9 +42,8 @@ impl SwitchOver {
         self.generation.subscribe()
     }
 
-    /// Returns `true` if a read-only connection is reported within this time.
-    async fn is_suspected_within(&self, time: Duration) -> bool {
-        timeout(time, self.read_only.notified()).await.is_ok()
+    async fn is_reported_within(&self, time: Duration) -> bool {
+        timeout(time, self.read_only_reported.notified()).await.is_ok()
     }
 }
 
@@ -55,21 +52,21 @@ impl SwitchOver {
 pub(crate) async fn follow(connections: Connections, target: Target, heartbeat: Duration) {
     let state = connections.switch_over();
     loop {
-        if !state.is_suspected_within(heartbeat).await && !connections.is_read_only().await {
+        if !state.is_reported_within(heartbeat).await && !connections.is_read_only().await {
             continue;
         }
 
         while !is_writable(&connections, &target).await {
             sleep(MIN_ATTEMPT_INTERVAL).await;
             // The next attempt follows the next report, or a heartbeat without one.
-            state.is_suspected_within(heartbeat).await;
+            state.is_reported_within(heartbeat).await;
         }
 
         tracing::info!("Postgres accepts writes on new connections; replacing the read-only ones");
         state.generation.send_modify(|generation| *generation += 1);
         sleep(MIN_ATTEMPT_INTERVAL).await;
         // This discards any pending report, which was about the replaced connections.
-        state.is_suspected_within(Duration::ZERO).await;
+        state.is_reported_within(Duration::ZERO).await;
     }
 }
 
@@ -81,10 +78,9 @@ pub(crate) async fn is_writable(connections: &Connections, target: &Target) -> b
         let (answer, _ended) = tokio::join!(async move { is_read_only(&client).await }, connection);
         answer
     };
-    matches!(connections.in_time(Box::pin(asking)).await, Ok(false))
+    matches!(connections.with_timeout(Box::pin(asking)).await, Ok(false))
 }
 
-/// Returns `true` if the session is read-only.
 pub(crate) async fn is_read_only(client: &Client) -> Result<bool, Error> {
     is_read_only_after("", client).await
 }

@@ -1,8 +1,9 @@
 //! Connects to the first suitable one of the servers that a URL names (DB-11, DB-43).
 //!
-//! As in libpq, the servers are tried one after the other, until one has the role that `target_session_attrs` asks
-//! for. Unlike libpq, the process remembers the *silent* servers, which did not answer (`silent_servers.rs`), and tries
-//! them last. Otherwise each new connection would wait for a dead host again.
+//! As in libpq, the servers are tried one after the other, until one has the role that
+//! `target_session_attrs` asks for. Unlike libpq, the process remembers the silent servers
+//! (`silent_servers.rs`), and tries them last. Otherwise each new connection would wait for a dead
+//! host again.
 
 // Git ignores a folder named `target`, so this module is a file beside this one.
 #[path = "target_parsing.rs"]
@@ -29,7 +30,6 @@ use crate::{
 pub(crate) type Connected = (Client, Link);
 pub(crate) type Link = Connection<Socket, <Maker as MakeTlsConnect<Socket>>::Stream>;
 
-/// Asks whether the server is a standby, and whether the session is read-only.
 const ROLE_QUERY: &str = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only')::boolean";
 
 /// The servers and the database to connect to.
@@ -38,18 +38,16 @@ pub(crate) struct Target {
     servers: Vec<Server>,
     /// The acceptable roles of a server, in order of preference (`target_session_attrs`).
     roles: &'static [Role],
-    /// True if the servers are tried in random order (`load_balance_hosts`).
-    shuffles: bool,
-    /// True if `connect_timeout` covers the whole attempt to connect, and not only the TCP handshake. A single server gets
-    /// more time unless the URL sets that timeout, because it may be a pooler or a server that is waking.
-    limits_login: bool,
+    tries_in_random_order: bool,
+    /// False if `connect_timeout` covers only the TCP handshake. A single server gets more time
+    /// unless the URL sets that timeout, because it may be a pooler or a server that is waking.
+    timeout_covers_login: bool,
     /// False if opening must not create or upgrade tables (DB-29).
     pub(crate) migrates: bool,
     /// The schema to use instead of the usual one if it holds a store (WORK-19).
     pub(crate) preferred_schema: Option<String>,
     /// The time after which the server rolls back a short transaction in which this process has sent nothing (DB-39).
     pub(crate) silence_timeout: Duration,
-    /// The TLS configuration for all servers.
     pub(crate) tls: Arc<Connector>,
 }
 
@@ -62,14 +60,32 @@ struct Server {
     key: String,
     config: Config,
     password_file: Option<PasswordFile>,
-    /// The TLS mode to try first, and the one to fall back to if the server refuses the first.
-    modes: (SslMode, Option<SslMode>),
+    ssl_mode: SslMode,
+    /// The mode to try if the server refuses the first.
+    fallback_ssl_mode: Option<SslMode>,
+}
+
+/// The result of one attempt to connect to a server.
+enum Attempt {
+    Connected(Box<Connected>),
+    WrongRole,
+    Failed(tokio_postgres::Error),
+    TimedOut,
+}
+
+impl From<Result<Option<Connected>, tokio_postgres::Error>> for Attempt {
+    fn from(result: Result<Option<Connected>, tokio_postgres::Error>) -> Self {
+        match result {
+            Ok(Some(connected)) => Self::Connected(Box::new(connected)),
+            Ok(None) => Self::WrongRole,
+            Err(error) => Self::Failed(error),
+        }
+    }
 }
 
 /// A requirement that `target_session_attrs` makes of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Role {
-    /// Every server is acceptable.
     Any,
     ReadWrite,
     ReadOnly,
@@ -90,7 +106,7 @@ impl Target {
     /// The servers and roles to try, in order. Servers that were silent come last (DB-43).
     fn attempts(&self) -> Vec<(Role, &Server)> {
         let mut servers: Vec<_> = self.servers.iter().collect();
-        if self.shuffles {
+        if self.tries_in_random_order {
             fastrand::shuffle(&mut servers);
         }
 
@@ -106,16 +122,15 @@ impl Target {
         for server in &self.servers {
             // Only one caller in each interval gets `true`. A check takes at most two time limits: one to connect, and
             // one to close.
-            if silent_servers::take_check(&server.key, 2 * server.time_limit()) {
+            if silent_servers::take_check(&server.key, 2 * server.connect_timeout()) {
                 let server = server.clone();
                 let tls = self.tls.clone();
                 tokio::spawn(async move {
-                    if let Some(Ok(Some((client, connection)))) =
-                        server.connect_in_time(&tls, Role::Any).await
-                    {
+                    if let Attempt::Connected(connected) = server.connect_in_time(&tls, Role::Any).await {
+                        let (client, connection) = *connected;
                         // This ends the session in good order, so that the server logs no error.
                         drop(client);
-                        let _ended = timeout(server.time_limit(), connection).await;
+                        let _ended = timeout(server.connect_timeout(), connection).await;
                     }
                 });
             }
@@ -126,40 +141,37 @@ impl Target {
     pub(crate) async fn connect(&self) -> Result<Connected, Error> {
         self.check_silent_servers();
 
-        // These collect the first error that waiting cannot cure (or any error of a single server), each server's
-        // reason, and the error of a server without a free connection.
-        let mut refusal = None;
+        let mut lasting_refusal = None;
         let mut reasons = Vec::new();
-        let mut at_limit = None;
+        let mut full_server = None;
         for (role, server) in self.attempts() {
-            let attempt = if self.limits_login {
+            let attempt = if self.timeout_covers_login {
                 server.connect_in_time(&self.tls, role).await
             } else {
-                Some(server.connect(None, &self.tls, role).await)
+                server.connect(None, &self.tls, role).await.into()
             };
             let reason = match attempt {
-                Some(Ok(Some(connected))) => return Ok(connected),
-                // The server answered, but has another role.
-                Some(Ok(None)) => format!("it is not {}", role.describe()),
-                Some(Err(error)) => {
+                Attempt::Connected(connected) => return Ok(*connected),
+                Attempt::WrongRole => format!("it is not {}", role.describe()),
+                Attempt::Failed(error) => {
                     let reason = crate::error::text(&error);
                     let error = Error::connect(error);
                     if self.servers.len() == 1 || !error.is_unavailable() {
-                        refusal.get_or_insert(error);
+                        lasting_refusal.get_or_insert(error);
                     } else if error.is_connection_limit() {
-                        at_limit = Some(error);
+                        full_server = Some(error);
                     }
                     reason
                 }
-                None => "it did not answer in time".to_owned(),
+                Attempt::TimedOut => "it did not answer in time".to_owned(),
             };
             reasons.push(format!("{}: {reason}", server.name));
         }
 
-        // A lasting refusal, such as a wrong password, is the most useful error. Next comes a full server, for which
-        // the pool waits (DB-15).
-        Err(refusal
-            .or(at_limit)
+        // A lasting refusal, such as a wrong password, is the most useful error. Next comes a full
+        // server, for which the pool waits (DB-15).
+        Err(lasting_refusal
+            .or(full_server)
             .unwrap_or_else(|| Error::NoServer(reasons.join("; "))))
     }
 
@@ -194,33 +206,29 @@ impl Server {
         config
     }
 
-    /// The `connect_timeout`.
-    fn time_limit(&self) -> Duration {
+    fn connect_timeout(&self) -> Duration {
         *self
             .config
             .get_connect_timeout()
             .expect("each server has a default")
     }
 
-    /// As [`connect`](Self::connect), and remembers whether the server was silent. The outer `None` means that
-    /// `connect_timeout` has passed, and the inner `None` that the server does not have this role.
+    /// As [`connect`](Self::connect), within `connect_timeout`, and remembers whether the server
+    /// was silent.
     ///
-    /// The driver's timeout covers only the TCP handshake. A server that hangs after it must not prevent the attempt on
-    /// the next one.
-    async fn connect_in_time(
-        &self,
-        tls: &Connector,
-        role: Role,
-    ) -> Option<Result<Option<Connected>, tokio_postgres::Error>> {
-        let addresses = timeout(self.time_limit(), self.addresses()).await;
+    /// The driver's timeout covers only the TCP handshake. A server that hangs after it must not
+    /// prevent the attempt on the next one.
+    async fn connect_in_time(&self, tls: &Connector, role: Role) -> Attempt {
+        let addresses = timeout(self.connect_timeout(), self.addresses()).await;
         let attempt = match addresses {
             Ok(addresses) => self.try_addresses(&addresses, tls, role).await,
-            Err(_) => None,
+            Err(_) => Attempt::TimedOut,
         };
 
         let was_silent = match &attempt {
-            Some(answer) => answer.as_ref().is_err_and(is_unreachable),
-            None => true,
+            Attempt::Connected(_) | Attempt::WrongRole => false,
+            Attempt::Failed(error) => is_unreachable(error),
+            Attempt::TimedOut => true,
         };
         silent_servers::record(&self.key, was_silent);
         attempt
@@ -237,22 +245,21 @@ impl Server {
     }
 
     /// Gives each address the whole `connect_timeout`, as libpq does, until a server answers (DB-43).
-    async fn try_addresses(
-        &self,
-        addresses: &[Option<IpAddr>],
-        tls: &Connector,
-        role: Role,
-    ) -> Option<Result<Option<Connected>, tokio_postgres::Error>> {
-        let mut attempt = None;
+    async fn try_addresses(&self, addresses: &[Option<IpAddr>], tls: &Connector, role: Role) -> Attempt {
+        let mut attempt = Attempt::TimedOut;
         for address in addresses {
-            attempt = timeout(self.time_limit(), Box::pin(self.connect(*address, tls, role)))
-                .await
-                .ok();
-            let has_answered = |answer: &Result<_, tokio_postgres::Error>| match answer {
-                Ok(connected) => Option::is_some(connected),
-                Err(error) => error.code().is_some() || crate::tls::cause(error).is_some(),
+            attempt = timeout(
+                self.connect_timeout(),
+                Box::pin(self.connect(*address, tls, role)),
+            )
+            .await
+            .map_or(Attempt::TimedOut, Attempt::from);
+            let is_final = match &attempt {
+                Attempt::Connected(_) => true,
+                Attempt::Failed(error) => error.code().is_some() || crate::tls::cause(error).is_some(),
+                Attempt::WrongRole | Attempt::TimedOut => false,
             };
-            if attempt.as_ref().is_some_and(has_answered) {
+            if is_final {
                 break;
             }
         }
@@ -277,7 +284,7 @@ impl Server {
                 || error.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION)
         };
 
-        let (client, mut connection) = match (attempt(self.modes.0).await, self.modes.1) {
+        let (client, mut connection) = match (attempt(self.ssl_mode).await, self.fallback_ssl_mode) {
             (Err(error), Some(other)) if is_about_tls(&error) => {
                 let Ok(connected) = attempt(other).await else {
                     return Err(error);
@@ -305,11 +312,14 @@ impl Server {
             () = driving => return Ok(None),
         };
 
-        // Column 0 is true on a standby, and column 1 in a read-only session. The last arm is for `ReadWrite` and
-        // `ReadOnly`.
+        let is_standby: bool = row.get(0);
+        let is_read_only: bool = row.get(1);
         let has_role = match role {
-            Role::Primary | Role::Standby => row.get::<_, bool>(0) == (role == Role::Standby),
-            _ => row.get::<_, bool>(1) == (role == Role::ReadOnly),
+            Role::Any => true,
+            Role::Primary => !is_standby,
+            Role::Standby => is_standby,
+            Role::ReadWrite => !is_read_only,
+            Role::ReadOnly => is_read_only,
         };
         Ok(has_role.then_some((client, connection)))
     }
@@ -343,7 +353,7 @@ mod tests {
 
         let addresses = [&silent, &next].map(|listener| Some(listener.local_addr().unwrap().ip()));
         let attempt = target.servers[0].try_addresses(&addresses, &target.tls, Role::Any);
-        assert!(attempt.await.is_none());
+        assert!(matches!(attempt.await, Attempt::TimedOut));
         assert!(next.into_std().unwrap().accept().is_ok());
     }
 }

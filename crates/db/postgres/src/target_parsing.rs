@@ -1,6 +1,4 @@
 //! Turns the parameters of a connection into a [`Target`], with libpq's meanings and defaults (DB-11).
-//!
-//! A target is the list of servers that a URL names, with the settings for connecting to them.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -12,7 +10,7 @@ use tokio_postgres::{
 use super::{Role, Server, Target};
 use crate::{
     Error, Options,
-    conninfo::{Conninfo, Environment},
+    conninfo::{Conninfo, Environment, PasswordKey},
     silence, system,
     tls::{Connector, TlsMode},
 };
@@ -26,6 +24,14 @@ const ROLES: &[(&str, &[Role])] = &[
     ("standby", &[Role::Standby]),
     ("prefer-standby", &[Role::Standby, Role::Any]),
 ];
+
+/// One server's entries in the lists `host`, `hostaddr` and `port`. Each may be empty.
+#[derive(Clone, Copy)]
+struct ServerEntry<'a> {
+    host: &'a str,
+    address: &'a str,
+    port: &'a str,
+}
 
 impl Target {
     /// Parses a URL as libpq does. Esker's own `schema`, `pool_size` and `listener` are written to `options`.
@@ -43,11 +49,11 @@ impl Target {
         let hosts = info.list("host");
         let addresses = info.list("hostaddr");
         let ports = info.list("port");
-        // `count` is the number of servers. Each list is empty or has an entry for each server.
-        let count = hosts.len().max(addresses.len()).max(1);
-        if ![0, count].contains(&hosts.len())
-            || ![0, count].contains(&addresses.len())
-            || ![0, 1, count].contains(&ports.len())
+        // Each list is empty or has an entry for each server.
+        let server_count = hosts.len().max(addresses.len()).max(1);
+        if ![0, server_count].contains(&hosts.len())
+            || ![0, server_count].contains(&addresses.len())
+            || ![0, 1, server_count].contains(&ports.len())
         {
             return Err(Error::Url(
                 "must have as many values for host, hostaddr and port, or a single port".into(),
@@ -67,21 +73,24 @@ impl Target {
                 &info,
                 common.clone(),
                 mode,
-                [&entry(&hosts), &entry(&addresses), &entry(&ports)],
+                ServerEntry {
+                    host: &entry(&hosts),
+                    address: &entry(&addresses),
+                    port: &entry(&ports),
+                },
             )
         };
-        let servers = (0..count).map(server).collect::<Result<Vec<_>, _>>()?;
+        let servers = (0..server_count).map(server).collect::<Result<Vec<_>, _>>()?;
 
         let uses_tls = servers
             .iter()
-            .any(|server| server.modes != (SslMode::Disable, None));
+            .any(|server| server.ssl_mode != SslMode::Disable || server.fallback_ssl_mode.is_some());
         Ok(Self {
             tls: Arc::new(Connector::new(
                 if uses_tls { mode } else { TlsMode::Disable },
                 &info,
             )?),
-            // With several servers or an explicit timeout, `connect_timeout` covers the login too.
-            limits_login: servers.len() > 1 || info.get("connect_timeout").is_some(),
+            timeout_covers_login: servers.len() > 1 || info.get("connect_timeout").is_some(),
             servers,
             roles: info
                 .choice("target_session_attrs", ROLES)?
@@ -93,7 +102,7 @@ impl Target {
             migrates: info
                 .choice("migrate", &[("true", true), ("false", false)])?
                 .unwrap_or(true),
-            shuffles: info
+            tries_in_random_order: info
                 .choice("load_balance_hosts", &[("disable", false), ("random", true)])?
                 .unwrap_or(false),
         })
@@ -101,12 +110,11 @@ impl Target {
 }
 
 impl Server {
-    /// Configures one server from its entries in the lists `host`, `hostaddr` and `port`, each of which may be empty.
     fn new(
         info: &Conninfo,
         mut config: Config,
         mode: TlsMode,
-        [host, address, port]: [&str; 3],
+        ServerEntry { host, address, port }: ServerEntry<'_>,
     ) -> Result<Self, Error> {
         let port = if port.is_empty() { "5432" } else { port };
         config.port(
@@ -134,29 +142,32 @@ impl Server {
         };
         config.host(host);
 
-        let database = config.get_dbname().unwrap_or_default();
-        let user = config.get_user().unwrap_or_default();
-        let password_file = info.password_file([host, port, database, user]);
+        let password_file = info.password_file(PasswordKey {
+            host: host.to_owned(),
+            port: port.to_owned(),
+            database: config.get_dbname().unwrap_or_default().to_owned(),
+            user: config.get_user().unwrap_or_default().to_owned(),
+        });
         if let Some(password) = info.get("password") {
             config.password(password);
         }
 
-        // The mode to try first, and the mode to fall back to if the server refuses the first.
-        let modes = match mode {
+        let (ssl_mode, fallback_ssl_mode) = match mode {
             // A socket file never has TLS.
             _ if host.starts_with('/') => (SslMode::Disable, None),
             TlsMode::Disable => (SslMode::Disable, None),
             TlsMode::Allow => (SslMode::Disable, Some(SslMode::Require)),
             TlsMode::Prefer => (SslMode::Prefer, Some(SslMode::Disable)),
-            TlsMode::Require | TlsMode::Chain | TlsMode::Full => (SslMode::Require, None),
+            TlsMode::Require | TlsMode::VerifyCa | TlsMode::VerifyFull => (SslMode::Require, None),
         };
         Ok(Self {
             name: format!("{host}:{port}"),
-            // The process remembers a server that does not answer by this key. Servers can share a name.
+            // Servers can share a name.
             key: format!("{host}:{port} {address}"),
             config,
             password_file,
-            modes,
+            ssl_mode,
+            fallback_ssl_mode,
         })
     }
 }
@@ -253,7 +264,10 @@ mod tests {
         assert_eq!(target.config.get_ports(), [5433]);
         assert_eq!(target.config.get_application_name(), Some("mine"));
         assert_eq!(target.config.get_connect_timeout(), Some(&Duration::from_secs(9)));
-        assert_eq!(target.modes, (SslMode::Disable, None));
+        assert_eq!(
+            (target.ssl_mode, target.fallback_ssl_mode),
+            (SslMode::Disable, None)
+        );
     }
 
     #[test]
@@ -391,7 +405,7 @@ mod tests {
             .servers;
         let found: Vec<_> = servers
             .iter()
-            .map(|server| (server.name.as_str(), server.modes.0))
+            .map(|server| (server.name.as_str(), server.ssl_mode))
             .collect();
         assert_eq!(
             found,
@@ -457,13 +471,13 @@ mod tests {
 
     #[test]
     fn db_43_several_hosts_always_have_a_limit_for_their_login() {
-        for (url, limits_login) in [
+        for (url, timeout_covers_login) in [
             ("postgres://one/app", false),
             ("postgres://one/app?connect_timeout=9", true),
             ("postgres://one,two/app", true),
         ] {
             let target = Target::parse(url, &mut Options::default(), &|_| None).unwrap();
-            assert_eq!(target.limits_login, limits_login, "{url}");
+            assert_eq!(target.timeout_covers_login, timeout_covers_login, "{url}");
         }
     }
 

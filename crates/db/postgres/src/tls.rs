@@ -24,9 +24,9 @@ pub(crate) enum TlsMode {
     /// TLS with any certificate, or no connection. With a file of root certificates, the chain is checked.
     Require,
     /// The certificate must come from a known authority.
-    Chain,
+    VerifyCa,
     /// The certificate must come from a known authority and name the host.
-    Full,
+    VerifyFull,
 }
 
 impl TlsMode {
@@ -38,15 +38,15 @@ impl TlsMode {
             ("allow", Self::Allow),
             ("prefer", Self::Prefer),
             ("require", Self::Require),
-            ("verify-ca", Self::Chain),
-            ("verify-full", Self::Full),
+            ("verify-ca", Self::VerifyCa),
+            ("verify-full", Self::VerifyFull),
         ];
 
         match (
             info.choice("sslmode", &modes)?,
             info.get("sslrootcert") == Some("system"),
         ) {
-            (None, true) => Ok(Self::Full),
+            (None, true) => Ok(Self::VerifyFull),
             (Some(mode), true) if mode < Self::Require => Err(Error::Url(
                 "has sslrootcert=system with an sslmode that allows plain text; use sslmode=verify-full"
                     .into(),

@@ -1,21 +1,14 @@
-//! A transaction that its caller holds across awaits (CT-01 to CT-05).
+//! A transaction that spans several awaits, in any [`TransactionMode`] (CT-01 to CT-05).
 //!
-//! A *held* transaction belongs to an application, and may be idle for a long time. A *short* one is Esker's own: it
-//! has a short idle timeout, which *pings* from a background task restart while this process runs. `HeldTransaction` is
-//! the type of both.
-//!
-//! A *wake* is a hint to the listeners of a channel to read the database again. It carries no data. A *handle* is an
-//! open `Database` with its clones, and `Shared` is their common state. A *pooler* is a proxy such as `PgBouncer`.
-//!
-//! A transaction that may stay open or wait for long needs a *permit*. There are fewer permits than pooled connections,
-//! so the remaining connections are reserved for quick work. Each operation has a deadline on the client, and a
-//! connection that misses it is *silent*.
+//! Requests are pipelined to save round trips: `BEGIN` goes out with the first statements, and
+//! `COMMIT` with the last.
 //!
 //! # Invariants
 //!
-//! - Each transaction has an idle timeout on the server, so its locks are freed even if this process freezes
-//!   (`silence.rs`).
-//! - A connection returns to the pool only after its transaction has ended. A lost or silent one is closed instead.
+//! - Each transaction has an idle timeout on the server, so its locks are freed even if this
+//!   process freezes (`silence.rs`).
+//! - A connection returns to the pool only after its transaction has ended. One that is lost, or
+//!   that misses an operation's deadline, is closed instead.
 //! - Wakes are sent only after a successful commit.
 
 use std::{collections::BTreeSet, mem, sync::Arc, time::Duration};
@@ -52,30 +45,26 @@ pub struct HeldTransaction {
     shared: Arc<Shared>,
     /// `None` after the connection was closed or returned.
     connection: Option<PooledConnection>,
-    /// Keeps a short transaction alive while this process runs. Other transactions have `None`.
+    /// Only a short transaction has them.
     pings: Option<Pings>,
-    /// The time after which the server ends it, if this process sends nothing.
     idle_limit: Duration,
-    /// Limits the transactions that may stay open or wait for long, so that they cannot take the whole pool. It is
-    /// released after the connection.
-    permit: Option<OwnedSemaphorePermit>,
-    /// The channels to wake after the commit.
-    wakes: BTreeSet<Channel>,
+    /// From `Connections::permit_to_wait`. It is released after the connection.
+    wait_permit: Option<OwnedSemaphorePermit>,
+    channels_to_wake: BTreeSet<Channel>,
 }
 
-/// The kinds of transactions.
+/// Who owns a transaction, and so how long it may be idle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TransactionMode {
     /// An application holds it, and may block its thread meanwhile (CT-05).
     Held,
-    /// Esker's own, which ends soon after this process goes silent (DB-39).
+    /// Esker's own. The server ends it soon after this process goes silent (DB-39).
     Short,
     /// It only reads, all from one snapshot.
     Snapshot,
 }
 
-/// A statement and its parameters.
 type Query<'q> = (&'q str, &'q [Parameter<'q>]);
 
 /// A transaction, and the rows of each of its first queries.
@@ -94,8 +83,8 @@ pub async fn begin_with_queries(
 /// Begins a short transaction that may wait for a held one, and so must not use the pool's reserved connections.
 pub async fn begin_short_waiting(database: &Database) -> Result<HeldTransaction, Error> {
     let shared = database.shared();
-    let permit = shared.connections.permit_to_wait(shared.connections.deadline());
-    HeldTransaction::begin(shared, TransactionMode::Short, "", Some(permit.await?)).await
+    let wait_permit = shared.connections.permit_to_wait(shared.connections.deadline());
+    HeldTransaction::begin(shared, TransactionMode::Short, "", Some(wait_permit.await?)).await
 }
 
 /// Gives a short transaction the limits of one that an application holds. It does not wait for the server.
@@ -106,11 +95,9 @@ pub fn hold_longer(transaction: &mut HeldTransaction) {
     };
     let limits = transaction.shared.connections.silence();
     transaction.idle_limit = limits.held;
-    // `for_held` returns the `SET LOCAL` statements for the longer limits. With `limits_unread`, they also extend the
-    // connection's TCP timeout. The first poll queues the statements. If the connection has failed, the next call says
-    // so.
+    // The first poll queues the statements. If the connection has failed, the next call says so.
     let _pending = connection
-        .batch_execute(&limits.for_held(connection.limits_unread))
+        .batch_execute(&limits.for_held(connection.has_tcp_timeout))
         .now_or_never();
 }
 
@@ -121,9 +108,9 @@ impl HeldTransaction {
         shared: &Arc<Shared>,
         mode: TransactionMode,
         settings: &str,
-        permit: Option<OwnedSemaphorePermit>,
+        wait_permit: Option<OwnedSemaphorePermit>,
     ) -> Result<Self, Error> {
-        let (transaction, _) = Self::begin_with_queries(shared, mode, settings, permit, &[]).await?;
+        let (transaction, _) = Self::begin_with_queries(shared, mode, settings, wait_permit, &[]).await?;
         Ok(transaction)
     }
 
@@ -133,7 +120,7 @@ impl HeldTransaction {
         shared: &'a Arc<Shared>,
         mode: TransactionMode,
         settings: &'a str,
-        permit: Option<OwnedSemaphorePermit>,
+        wait_permit: Option<OwnedSemaphorePermit>,
         queries: &'a [Query<'a>],
     ) -> BoxFuture<'a, Result<Begun, Error>> {
         Box::pin(async move {
@@ -143,8 +130,8 @@ impl HeldTransaction {
                 connection: None,
                 pings: None,
                 idle_limit: shared.options.idle_transaction,
-                permit,
-                wakes: BTreeSet::new(),
+                wait_permit,
+                channels_to_wake: BTreeSet::new(),
             };
 
             let mut is_retry = false;
@@ -156,7 +143,7 @@ impl HeldTransaction {
                     .await
                     .ok()
                     .and_then(Result::transpose);
-                match transaction.finish_statement(answer) {
+                match transaction.check_answer(answer) {
                     Err(error) if error.is_lost_connection() && !is_retry => is_retry = true,
                     other => return Ok((transaction, other?)),
                 }
@@ -179,14 +166,12 @@ impl HeldTransaction {
             .expect("the caller has taken a connection");
         let mut statements = Vec::with_capacity(queries.len());
         for (template, parameters) in queries {
-            let ready = connections.prepare_under_lock(connection, template, parameters);
+            let ready = connections.prepare_at_first_use(connection, template, parameters);
             statements.push((ready.await?, *parameters));
         }
 
-        // `idle` is the SQL that sets the idle timeout. The server then ends the transaction by itself, even if this
-        // process is gone.
         let limits = connections.silence();
-        let idle = if mode == TransactionMode::Short {
+        let set_idle_timeout = if mode == TransactionMode::Short {
             self.pings = Some(Pings::start(
                 &self.shared.runtime,
                 connection.client.clone(),
@@ -195,17 +180,16 @@ impl HeldTransaction {
             self.idle_limit = limits.short;
             limits.for_short()
         } else {
-            limits.for_held(connection.limits_unread)
+            limits.for_held(connection.has_tcp_timeout)
         };
         let isolation = if mode == TransactionMode::Snapshot {
             "REPEATABLE READ READ ONLY"
         } else {
             "READ COMMITTED"
         };
-        // Behind a pooler, a session cannot keep settings, so `connection.timeouts` sets them for each transaction.
         let begin = format!(
-            "BEGIN ISOLATION LEVEL {isolation}; {settings}{}; {idle}",
-            connection.timeouts
+            "BEGIN ISOLATION LEVEL {isolation}; {settings}{}; {set_idle_timeout}",
+            connection.local_settings
         );
 
         // The first poll of each future queues its request, so they are sent in this order.
@@ -225,15 +209,15 @@ impl HeldTransaction {
     /// The connection of the transaction, for the caller's own statements (CT-02). They must not end the
     /// transaction.
     pub fn client(&self) -> Result<&Client, Error> {
-        self.session().map(|client| &**client)
+        self.live_connection().map(|client| &**client)
     }
 
     /// Returns the connection, or `Error::Ended` if it is gone. This counts as a use of the transaction.
-    fn session(&self) -> Result<&ClientWrapper, Error> {
+    fn live_connection(&self) -> Result<&ClientWrapper, Error> {
         self.note_use();
         // A lost connection has rolled the transaction back.
         let connection = self.connection.as_deref().filter(|client| !client.is_closed());
-        Ok(connection.ok_or_else(|| self.ended())?)
+        Ok(connection.ok_or_else(|| self.ended_error())?)
     }
 
     /// Gives [`Error::Closed`] after the handle was closed. The transaction itself goes on, so that work
@@ -255,21 +239,18 @@ impl HeldTransaction {
     /// Runs a statement, and fails if it exceeds the handle's timeout. `{schema}` in it becomes the schema's name.
     pub async fn query(&mut self, template: &str, parameters: &[Parameter<'_>]) -> Result<Vec<Row>, Error> {
         let connections = &self.shared.connections;
-        let client = self.session()?;
+        let client = self.live_connection()?;
         let deadline = connections.deadline();
         let answer = match timeout_at(deadline, self.prepare(client, template, parameters)).await {
             Ok(Ok(ready)) => connections.send(client, &ready, parameters, deadline).await,
             Ok(Err(error)) => Some(Err(error)),
             Err(_) => None,
         };
-        self.finish_statement(answer)
+        self.check_answer(answer)
     }
 
-    /// Makes a statement ready to send.
-    ///
-    /// The server's idle timer stops after the first message of a request, and only a prepared statement has its
-    /// parameters in that message. So a short transaction prepares each statement at its first use. Otherwise a process
-    /// that freezes while it sends the parameters would keep its locks.
+    /// A short transaction prepares each statement at once, so that a process that freezes while it
+    /// sends one cannot keep its locks.
     fn prepare<'a>(
         &'a self,
         client: &'a ClientWrapper,
@@ -278,24 +259,24 @@ impl HeldTransaction {
     ) -> BoxFuture<'a, Result<ReadyStatement, tokio_postgres::Error>> {
         let connections = &self.shared.connections;
         if self.pings.is_some() {
-            Box::pin(connections.prepare_under_lock(client, template, parameters))
+            Box::pin(connections.prepare_at_first_use(client, template, parameters))
         } else {
             Box::pin(connections.prepare(client, template, parameters))
         }
     }
 
     /// Turns the driver's answer into a result, and closes a connection that has failed. `None` is a timeout.
-    fn finish_statement<T>(&mut self, answer: Option<Result<T, tokio_postgres::Error>>) -> Result<T, Error> {
+    fn check_answer<T>(&mut self, answer: Option<Result<T, tokio_postgres::Error>>) -> Result<T, Error> {
         self.note_use();
         let Some(answer) = answer else {
-            return Err(self.give_up(CommitPhase::BeforeCommit));
+            return Err(self.cancel_timed_out(CommitPhase::BeforeCommit));
         };
         answer.map_err(|error| {
             let error = Error::statement(error, CommitPhase::BeforeCommit);
             // The driver may not have noticed the loss yet.
             if error.is_lost_connection() {
-                // `PooledConnection::take` removes the connection from the pool, so dropping it closes it.
-                self.take_connection().map(PooledConnection::take);
+                self.stop_pings_and_take_connection()
+                    .map(PooledConnection::detach);
             }
             error
         })
@@ -308,8 +289,7 @@ impl HeldTransaction {
         }
     }
 
-    /// Stops the pings, and takes the connection out of the transaction.
-    fn take_connection(&mut self) -> Option<PooledConnection> {
+    fn stop_pings_and_take_connection(&mut self) -> Option<PooledConnection> {
         self.pings = None;
         self.connection.take()
     }
@@ -317,7 +297,7 @@ impl HeldTransaction {
     /// Wakes the channel's listeners in every process after the commit (CW-05). Wakes of one transaction are
     /// merged.
     pub fn wake(&mut self, channel: Channel) {
-        self.wakes.insert(channel);
+        self.channels_to_wake.insert(channel);
     }
 
     /// Notifies the channel with a payload when the transaction commits: see [`Database::notify`].
@@ -354,12 +334,12 @@ impl HeldTransaction {
         template: &str,
         parameters: &[Parameter<'_>],
     ) -> Result<Vec<Row>, Error> {
-        let both = {
+        let (last_statement, commit) = {
             let connections = &self.shared.connections;
-            let client = self.session()?;
+            let client = self.live_connection()?;
             let deadline = connections.deadline();
             match timeout_at(deadline, self.prepare(client, template, parameters)).await {
-                Err(_) => return Err(self.give_up(CommitPhase::BeforeCommit)),
+                Err(_) => return Err(self.cancel_timed_out(CommitPhase::BeforeCommit)),
                 Ok(Err(error)) => return Err(Error::statement(error, CommitPhase::BeforeCommit)),
                 Ok(Ok(ready)) => {
                     // Behind a pooler, a ping after the commit would occupy a session.
@@ -373,9 +353,9 @@ impl HeldTransaction {
             }
         };
 
-        // The pair has the results of the last statement and of the commit. The first arm is a timeout of either.
-        let rows = match both {
-            (None, _) | (_, Err(_)) => return Err(self.give_up(CommitPhase::Commit)),
+        let rows = match (last_statement, commit) {
+            // One of them has timed out.
+            (None, _) | (_, Err(_)) => return Err(self.cancel_timed_out(CommitPhase::Commit)),
             // After a failed statement the commit rolls back. After a lost connection it may have succeeded.
             (Some(Err(error)), _) | (Some(Ok(_)), Ok(Err(error))) => {
                 return Err(Error::statement(error, CommitPhase::Commit));
@@ -384,8 +364,8 @@ impl HeldTransaction {
         };
 
         // Return the connection to the pool now, or `Drop` would send a needless rollback.
-        drop(self.take_connection());
-        self.shared.wakes.wake(mem::take(&mut self.wakes));
+        drop(self.stop_pings_and_take_connection());
+        self.shared.wakes.wake(mem::take(&mut self.channels_to_wake));
         Ok(rows)
     }
 
@@ -393,29 +373,30 @@ impl HeldTransaction {
     pub async fn rollback(mut self) -> Result<(), Error> {
         // This fails if the connection was lost, and the transaction with it.
         self.client()?;
-        match self.roll_back() {
-            Some(ended) => ended.await.unwrap_or(Err(Error::Lost)),
-            None => Err(self.ended()),
+        match self.spawn_rollback() {
+            Some(rollback) => rollback.await.unwrap_or(Err(Error::Lost)),
+            None => Err(self.ended_error()),
         }
     }
 
-    /// Starts the rollback in a task of its own. Returns `None` if the transaction has no connection any more.
-    fn roll_back(&mut self) -> Option<JoinHandle<Result<(), Error>>> {
-        let connection = self.take_connection()?;
-        Some(self.shared.connections.roll_back(connection, self.permit.take()))
+    /// Returns `None` if the transaction has no connection any more.
+    fn spawn_rollback(&mut self) -> Option<JoinHandle<Result<(), Error>>> {
+        let connection = self.stop_pings_and_take_connection()?;
+        Some(
+            self.shared
+                .connections
+                .spawn_rollback(connection, self.wait_permit.take()),
+        )
     }
 
-    /// Closes a connection that did not answer in time, and returns the error. `phase` tells whether the transaction
-    /// may have committed.
-    fn give_up(&mut self, phase: CommitPhase) -> Error {
-        match self.take_connection() {
-            Some(connection) => self.shared.connections.give_up(connection, phase),
-            None => self.ended(),
+    fn cancel_timed_out(&mut self, phase: CommitPhase) -> Error {
+        match self.stop_pings_and_take_connection() {
+            Some(connection) => self.shared.connections.cancel_timed_out(connection, phase),
+            None => self.ended_error(),
         }
     }
 
-    /// The error for a transaction that has lost its connection, for example because it was idle for too long.
-    fn ended(&self) -> Error {
+    fn ended_error(&self) -> Error {
         Error::Ended {
             idle: self.idle_limit,
         }
@@ -424,6 +405,6 @@ impl HeldTransaction {
 
 impl Drop for HeldTransaction {
     fn drop(&mut self) {
-        drop(self.roll_back());
+        drop(self.spawn_rollback());
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A worker looks for its next job at the start of an index, where the entries of finished jobs gather. Each such
 //! search scans them until a vacuum has removed them. The server's own vacuum runs once a minute at best, and a busy
-//! queue finishes a million jobs in that time. So each open database (a *handle*) counts the rows that it makes
+//! queue finishes a million jobs in that time. So each handle counts the rows that it makes
 //! obsolete, and vacuums in a background task.
 //!
 //! Only the table's owner may vacuum it (from Postgres 17 also a role with `MAINTAIN`). Other roles depend on the
@@ -36,8 +36,7 @@ const VACUUM: &str = "VACUUM (SKIP_LOCKED, INDEX_CLEANUP ON, TRUNCATE OFF) {sche
 #[derive(Default)]
 pub(crate) struct DeadRows {
     tables: Mutex<BTreeMap<&'static str, u64>>,
-    /// Signalled when a table reaches the threshold.
-    enough: Notify,
+    threshold_reached: Notify,
 }
 
 impl DeadRows {
@@ -46,7 +45,7 @@ impl DeadRows {
         let dead = tables.entry(table).or_default();
         *dead += rows;
         if *dead >= DEAD_ROW_THRESHOLD {
-            self.enough.notify_one();
+            self.threshold_reached.notify_one();
         }
     }
 
@@ -69,7 +68,7 @@ pub(crate) async fn run(
     loop {
         let Some(table) = dead_rows.take() else {
             tokio::select! {
-                () = dead_rows.enough.notified() => continue,
+                () = dead_rows.threshold_reached.notified() => continue,
                 () = stop.cancelled() => return,
             }
         };
@@ -90,7 +89,7 @@ pub(crate) async fn run(
 
 /// Vacuums once, on a connection of its own; cancelled when the handle ends.
 async fn vacuum(connections: &Connections, table: &str, stop: &CancellationToken) -> Result<(), Error> {
-    let client = connections.own_connection().await?;
+    let client = connections.detached_connection().await?;
     let sql = connections.sql(VACUUM) + table;
     tokio::select! {
         vacuumed = client.batch_execute(&sql) => vacuumed.map_err(|error| Error::statement(error, CommitPhase::Commit)),

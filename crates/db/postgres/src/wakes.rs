@@ -2,9 +2,6 @@
 //!
 //! One task sends the notifications, and pauses after each. Wakes that gather during a pause share the next one. The
 //! pause grows with the rate of commits, but a wake of a channel that was quiet ends a long pause.
-//!
-//! A *wake* is a hint to the listeners of a channel to read the database again. It carries no data. A *handle* is an
-//! open `Database` with its clones. A channel is *busy* if the last notification included it, and otherwise *quiet*.
 
 use std::{
     collections::BTreeSet,
@@ -38,8 +35,8 @@ const MAX_PAUSE: Duration = Duration::from_millis(10);
 const NOTIFY: &str = "SELECT set_config('synchronous_commit', 'off', true), pg_notify(channel, $2) \
     FROM unnest($1) AS channel";
 
-/// The beginning of each handle's origin, which payloads of applications do not have by chance.
-const ORIGIN: &str = "esker wakes ";
+/// Payloads of applications do not have this by chance.
+const ORIGIN_PREFIX: &str = "esker wakes ";
 
 /// The wakes of one handle.
 pub(crate) struct Wakes {
@@ -51,11 +48,10 @@ pub(crate) struct Wakes {
     connections: Connections,
     stats: Arc<Counters>,
     unsent: Mutex<UnsentWakes>,
-    /// Tells the sending task that there are unsent wakes.
-    ready: Notify,
+    wake_added: Notify,
     /// Held while a notification is sent, so that closing the handle waits for it.
     sending: tokio::sync::Mutex<()>,
-    /// Ends a long pause, because a channel is woken that is not among the busy ones.
+    /// Ends a long pause.
     quiet_channel_woken: Notify,
 }
 
@@ -65,8 +61,8 @@ struct UnsentWakes {
     channels: BTreeSet<Channel>,
     /// The number of commits since the last notification.
     commits: u32,
-    /// The channels of the last notification.
-    busy: BTreeSet<Channel>,
+    /// The channels of the last notification. All others are *quiet*.
+    busy_channels: BTreeSet<Channel>,
 }
 
 impl UnsentWakes {
@@ -76,7 +72,7 @@ impl UnsentWakes {
         self.commits = self.commits.saturating_add(1);
         let mut has_quiet_channel = false;
         for channel in channels {
-            has_quiet_channel |= !self.busy.contains(&channel);
+            has_quiet_channel |= !self.busy_channels.contains(&channel);
             self.channels.insert(channel);
         }
         has_quiet_channel
@@ -84,9 +80,9 @@ impl UnsentWakes {
 
     /// The channels of the next notification, and the pause after it.
     fn take(&mut self) -> (BTreeSet<Channel>, Duration) {
-        self.busy = mem::take(&mut self.channels);
+        self.busy_channels = mem::take(&mut self.channels);
         let pause = MIN_PAUSE * (mem::take(&mut self.commits) / COMMITS_PER_STEP);
-        (self.busy.clone(), pause.clamp(MIN_PAUSE, MAX_PAUSE))
+        (self.busy_channels.clone(), pause.clamp(MIN_PAUSE, MAX_PAUSE))
     }
 }
 
@@ -94,17 +90,16 @@ impl Wakes {
     pub(crate) fn new(connections: Connections, stats: Arc<Counters>) -> Self {
         Self {
             hub: WakeHub::new(),
-            origin: format!("{ORIGIN}{:032x}", fastrand::u128(..)),
+            origin: format!("{ORIGIN_PREFIX}{:032x}", fastrand::u128(..)),
             connections,
             stats,
             unsent: Mutex::default(),
-            ready: Notify::new(),
+            wake_added: Notify::new(),
             sending: tokio::sync::Mutex::default(),
             quiet_channel_woken: Notify::new(),
         }
     }
 
-    /// Wakes the channels' listeners.
     pub(crate) fn wake(&self, channels: impl IntoIterator<Item = Channel>) {
         self.wake_others(channels.into_iter().inspect(|channel| {
             self.hub.wake(channel);
@@ -116,13 +111,17 @@ impl Wakes {
         if self.unsent().add(channels) {
             self.quiet_channel_woken.notify_one();
         }
-        self.ready.notify_one();
+        self.wake_added.notify_one();
     }
 
     /// Notifies other processes until the handle ends. Wakes that gather meanwhile share the next notification, and closing the handle
     /// sends the rest.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
-        while stop.run_until_cancelled(self.ready.notified()).await.is_some() {
+        while stop
+            .run_until_cancelled(self.wake_added.notified())
+            .await
+            .is_some()
+        {
             let pause = self.send().await;
             // The pause lasts at least `MIN_PAUSE`. A quiet channel's wake ends the rest of it.
             let pause = join(
@@ -152,7 +151,6 @@ impl Wakes {
             .write(NOTIFY, &[(&names, Type::TEXT_ARRAY), (&self.origin, Type::TEXT)])
             .await;
         if let Err(error) = sent {
-            // Listeners also poll the database at intervals (the safety poll), so a lost wake only delays them.
             tracing::warn!(
                 %error,
                 "cannot wake other processes; they will see the change at their next safety poll"
@@ -170,7 +168,7 @@ impl Wakes {
 /// Returns `true` if a payload could be the origin of some handle.
 pub(crate) fn is_origin(payload: &str) -> bool {
     // An origin ends with 32 hexadecimal digits.
-    payload.len() == ORIGIN.len() + 32 && payload.starts_with(ORIGIN)
+    payload.len() == ORIGIN_PREFIX.len() + 32 && payload.starts_with(ORIGIN_PREFIX)
 }
 
 #[cfg(test)]

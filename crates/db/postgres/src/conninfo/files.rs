@@ -11,20 +11,33 @@ use std::{
 use super::Environment;
 use crate::{Error, advice::shell_word, system};
 
-/// A password file, and the server to look up in it.
 #[derive(Debug, Clone)]
 pub(crate) struct PasswordFile {
     pub(super) path: PathBuf,
-    /// The host, the port, the database and the user.
-    pub(super) server: [String; 4],
+    pub(super) key: PasswordKey,
+}
+
+/// The fields by which a line of the password file is found.
+#[derive(Debug, Clone)]
+pub(crate) struct PasswordKey {
+    pub(crate) host: String,
+    pub(crate) port: String,
+    pub(crate) database: String,
+    pub(crate) user: String,
 }
 
 impl PasswordFile {
     /// Returns the password that the file has now (DB-35).
     pub(crate) fn read(&self) -> Option<String> {
         let text = read_private(&self.path)?;
-        let [host, port, database, user] = self.server.each_ref().map(String::as_str);
-        let of_host = |host| password(&text, [host, port, database, user]);
+        let PasswordKey {
+            host,
+            port,
+            database,
+            user,
+        } = &self.key;
+        let host = host.as_str();
+        let of_host = |host: &str| password(&text, [host, port, database, user]);
 
         // As in libpq, `localhost` also matches the default socket folder.
         if system::SOCKET_FOLDERS.contains(&host) {

@@ -45,9 +45,9 @@ pub(super) fn parameters(url: &str) -> Result<Vec<(String, String)>, Error> {
         .map(|(name, value)| Ok((name.to_owned(), decode(value)?)))
         .collect::<Result<Vec<_>, Error>>()?;
 
-    // The index at which the query's parameters begin. A `host` or `port` among them overrides the one from the URL's
-    // server list, and is not appended to it.
-    let from_query = parameters.len();
+    // A `host` or `port` in the query overrides the one from the URL's server list, and is not
+    // appended to it.
+    let query_start = parameters.len();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, raw) = pair
             .split_once('=')
@@ -69,7 +69,7 @@ pub(super) fn parameters(url: &str) -> Result<Vec<(String, String)>, Error> {
         };
 
         // A repeated `host` names one more server.
-        let repeated = parameters[from_query..]
+        let repeated = parameters[query_start..]
             .iter_mut()
             .find(|(earlier, _)| earlier == name);
         match repeated.filter(|_| matches!(name, "host" | "hostaddr" | "port")) {

@@ -50,7 +50,11 @@ impl Connector {
             })?;
 
         // Esker's verifier replaces that of rustls, because it must follow `sslmode`.
-        let verifier = Verifier::new(roots(mode, info, &provider)?, mode == TlsMode::Full, &provider);
+        let verifier = Verifier::new(
+            roots(mode, info, &provider)?,
+            mode == TlsMode::VerifyFull,
+            &provider,
+        );
         let builder = builder
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
@@ -73,11 +77,9 @@ impl Connector {
 
 /// The authorities that the server's certificate must come from, if it is checked.
 fn roots(mode: TlsMode, info: &Conninfo, provider: &Arc<CryptoProvider>) -> Result<Option<Roots>, Error> {
-    // `tls_file` returns the file that a parameter names, or else the user's default file of this name, if it exists.
     let file = info.tls_file("sslrootcert", "root.crt");
     // As in libpq, the modes below `verify-ca` check the certificate only if there is a file of root certificates.
-    // `Chain` is `verify-ca`, and the modes are ordered from the weakest to the strictest.
-    if mode == TlsMode::Disable || file.is_none() && mode < TlsMode::Chain {
+    if mode == TlsMode::Disable || file.is_none() && mode < TlsMode::VerifyCa {
         return Ok(None);
     }
 

@@ -31,8 +31,9 @@ use x509_cert::{
 pub(super) struct Roots {
     /// The verifier of rustls, which is asked first.
     strict: Arc<WebPkiServerVerifier>,
-    /// The certificates of the operator's own file. Only they get libpq's leniency, and only without revocation lists.
-    own: Vec<Certificate>,
+    /// The certificates of the operator's own file, unless there are revocation lists. Only they
+    /// get libpq's leniency.
+    lenient: Vec<Certificate>,
 }
 
 type RevocationLists = Vec<CertificateRevocationListDer<'static>>;
@@ -44,7 +45,7 @@ impl Roots {
         revoked: RevocationLists,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Self, String> {
-        let own = certificates
+        let lenient = certificates
             .iter()
             .filter(|_| revoked.is_empty())
             .filter_map(|der| parse(der).ok())
@@ -53,7 +54,7 @@ impl Roots {
         for certificate in certificates {
             store.add(certificate).map_err(|error| error.to_string())?;
         }
-        Self::new(store, own, revoked, provider)
+        Self::new(store, lenient, revoked, provider)
     }
 
     /// The authorities that the system trusts, and those that browsers trust.
@@ -65,7 +66,7 @@ impl Roots {
 
     fn new(
         store: RootCertStore,
-        own: Vec<Certificate>,
+        lenient: Vec<Certificate>,
         revoked: RevocationLists,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Self, String> {
@@ -73,7 +74,7 @@ impl Roots {
             WebPkiServerVerifier::builder_with_provider(Arc::new(store), provider.clone()).with_crls(revoked);
         Ok(Self {
             strict: strict.build().map_err(|error| error.to_string())?,
-            own,
+            lenient,
         })
     }
 }
@@ -157,12 +158,12 @@ impl ServerCertVerifier for Verifier {
             let vouches = |root: &Certificate| {
                 *root == certificate || is_version_1 && self.has_signed(root, &certificate)
             };
-            let Some(root) = roots.own.iter().find(|root| vouches(root)) else {
+            let Some(root) = roots.lenient.iter().find(|root| vouches(root)) else {
                 let is_self_signed =
                     certificate.tbs_certificate().subject() == certificate.tbs_certificate().issuer();
                 // rustls refuses these certificates for their form. The operator can fix the missing root, so the error
                 // names that.
-                let is_unknown = is_self_signed || is_version_1 && !roots.own.is_empty();
+                let is_unknown = is_self_signed || is_version_1 && !roots.lenient.is_empty();
                 return Err(if is_unknown {
                     CertificateError::UnknownIssuer.into()
                 } else {

@@ -1,0 +1,342 @@
+//! Creates and upgrades the tables of all components.
+//!
+//! Each try of [`migrate`] is one transaction: [`Migration::begin`] opens it and takes the advisory lock, and
+//! [`Migration::finish`] runs the scripts and commits.
+//!
+//! # Invariants
+//!
+//! - All components are brought up to date in one transaction, so a failed upgrade changes nothing.
+//! - An advisory lock lets one process upgrade at a time. It reads the versions again once it has that lock.
+//! - An upgrade is refused while a registered worker is alive, before it locks any table.
+//! - An upgrade never waits long for a table lock. It rolls back and tries again (`lock_tries.rs`).
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_postgres::{error::SqlState, types::Type};
+
+use super::{
+    ALL_VERSIONS, CREATE_VERSIONS_TABLE, HAS_VERSIONS, SHARED_SCRIPTS, Schema, pending, restore, to_versions,
+    version_statement,
+};
+use crate::{
+    Error,
+    connections::Connections,
+    error::CommitPhase,
+    lock_tries::{self, LockTries},
+    pool::Connection,
+    timeouts::{self, SettingScope},
+};
+
+const CONFLICT_PAUSE: Duration = Duration::from_millis(10);
+
+/// The time limit of an upgrade. It rewrites tables of any size.
+const LONGEST_UPGRADE: Duration = Duration::from_hours(24);
+
+/// The oldest server, as `server_version_num`.
+const OLDEST_SERVER: i32 = 140_000;
+
+const SERVER: &str = "SELECT current_setting('server_version_num')::int AS version_number, \
+    current_setting('server_version') AS version, current_setting('server_encoding') AS encoding";
+
+const HAS_SCHEMA: &str = "SELECT count(*) > 0 FROM pg_namespace WHERE nspname = $1";
+/// Whether the schema `$1` has any ordinary (`r`) or partitioned (`p`) table.
+const HAS_TABLES: &str = "SELECT count(*) > 0 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+    WHERE n.nspname = $1 AND c.relkind IN ('r', 'p')";
+/// Whether the schema `$1` has a function. The caller appends the function's quoted name.
+const HAS_FUNCTION: &str = "SELECT count(*) > 0 FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
+    WHERE n.nspname = $1 AND p.proname =";
+
+/// Lets one process at a time upgrade the schema `$1`. The lock ends with the transaction, because a pooler may change
+/// the session (CW-08). The first key is `ESKR` in ASCII.
+const UPGRADE_LOCK: &str = "SELECT pg_advisory_xact_lock(x'45534b52'::int, hashtext($1))";
+
+/// Brings the tables of every component up to date, in one transaction. Up-to-date tables are only read. Many processes may
+/// do this at once. `create` allows to create a schema that is missing.
+///
+/// The usual time limit of a database operation applies to the wait for the advisory lock. If a try then fails to lock
+/// the tables, further tries get that much time again. The scripts themselves may take `LONGEST_UPGRADE`. After a
+/// conflict, for example with a process that builds an index, the upgrade runs again.
+pub(crate) async fn migrate(
+    connections: &Connections,
+    schemas: &[Schema],
+    create: bool,
+) -> Result<(), Error> {
+    let connection = connections.connection().await?;
+    let migration = Migration {
+        connections,
+        client: &connection,
+        schemas,
+    };
+    let mut tries = LockTries::new(connections.timeout());
+    let mut last_lock_error = None;
+    let deadline = connections.deadline();
+
+    loop {
+        let deadline = tries.deadline().unwrap_or(deadline);
+        let begun = match timeout_at(deadline, migration.begin(create)).await {
+            Ok(begun) => begun?,
+            Err(_) => {
+                let timed_out = connections.cancel_timed_out(connection, CommitPhase::BeforeCommit);
+                return Err(last_lock_error.unwrap_or(timed_out));
+            }
+        };
+        if !begun {
+            return Ok(());
+        }
+
+        let Ok((upgraded, took)) = timeout(LONGEST_UPGRADE, migration.finish(&tries)).await else {
+            return Err(connections.cancel_timed_out(connection, CommitPhase::Commit));
+        };
+        match upgraded {
+            Err(Error::Migration { cause, .. } | Error::Statement { cause, .. })
+                if cause.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) =>
+            {
+                let holders = lock_tries::holders(&connection, connections.schema());
+                let holders = timeout(connections.timeout(), holders).await;
+                let has_time = tries.retry(took, holders.unwrap_or_default());
+                let error = Error::UpgradeBlocked {
+                    schema: connections.schema().to_owned(),
+                    blockers: tries.blockers(),
+                    cause,
+                };
+                if !has_time {
+                    return Err(error);
+                }
+                last_lock_error = Some(error);
+            }
+            Err(error) if error.is_conflict() && Instant::now() < deadline => sleep(CONFLICT_PAUSE).await,
+            other => return other,
+        }
+    }
+}
+
+fn check_server(number: i32, version: &str) -> Result<(), Error> {
+    if number < OLDEST_SERVER {
+        return Err(Error::ServerTooOld(version.to_owned()));
+    }
+    Ok(())
+}
+
+/// One upgrade, on one connection.
+struct Migration<'m> {
+    connections: &'m Connections,
+    client: &'m Connection,
+    schemas: &'m [Schema],
+}
+
+impl Migration<'_> {
+    /// Begins the transaction of an upgrade, as the only process that does so. `false` if the tables are up to date.
+    async fn begin(&self, create: bool) -> Result<bool, Error> {
+        let server = self.client.query_typed_one(SERVER, &[]).await?;
+        check_server(server.get("version_number"), server.get("version"))?;
+        self.connections.set_encoding(server.get("encoding"));
+
+        let has_versions = self.query_bool(HAS_VERSIONS).await?;
+        if has_versions && self.outdated_components().await?.is_empty() {
+            if !self.schemas.is_empty() {
+                restore::record_if_restored(self.connections, self.client).await;
+            }
+            return Ok(false);
+        }
+        if !has_versions && !create && self.unrecorded_components().await?.is_empty() {
+            return Err(Error::NoSchema(self.connections.schema().to_owned()));
+        }
+
+        // This isolation shows the changes that were committed while the transaction waited for the lock.
+        let begin = "BEGIN ISOLATION LEVEL READ COMMITTED";
+        // An upgrade may take long, so the server's time limits are turned off.
+        let begin = format!(
+            "{begin}{}; {}",
+            self.client.local_settings,
+            timeouts::lift(SettingScope::Transaction)
+        );
+        self.client.batch_execute(&begin).await?;
+        let name = self.connections.schema();
+        if let Err(error) = self
+            .client
+            .query_typed(UPGRADE_LOCK, &[(&name, Type::TEXT)])
+            .await
+        {
+            self.client.batch_execute("ROLLBACK").await?;
+            return Err(error.into());
+        }
+        Ok(true)
+    }
+
+    /// Upgrades everything within the transaction, and commits it, or rolls it back after an error. Also returns how
+    /// long the try took, which is how long it may have blocked other transactions.
+    async fn finish(&self, tries: &LockTries) -> (Result<(), Error>, Duration) {
+        // After a failed try, the prelude pauses and locks vacuums out. It blocks no reader or writer, so it is not
+        // timed.
+        let mut upgraded = match tries.prelude() {
+            Some(prelude) => self.execute(&prelude).await,
+            None => Ok(()),
+        };
+        let began = Instant::now();
+        if upgraded.is_ok() {
+            upgraded = self.upgrade_all(tries).await;
+        }
+
+        let end = if upgraded.is_ok() { "COMMIT" } else { "ROLLBACK" };
+        let ended = self.client.batch_execute(end).await;
+        let ended = ended.map_err(|error| Error::statement(error, CommitPhase::Commit));
+        (upgraded.and(ended), began.elapsed())
+    }
+
+    /// Creates what is missing of the schema, the table of versions and the shared functions, and then upgrades each
+    /// component.
+    async fn upgrade_all(&self, tries: &LockTries) -> Result<(), Error> {
+        let name = self.connections.schema();
+        self.execute(&tries.set_lock_timeout()).await?;
+
+        // Another process may have created the schema. Check first, because creating one needs an extra privilege.
+        if !self.query_bool(HAS_SCHEMA).await? {
+            self.create_schema().await?;
+        }
+
+        if !self.query_bool(HAS_VERSIONS).await? {
+            let unrecorded_components = self.unrecorded_components().await?;
+            if unrecorded_components.is_empty() && self.query_bool(HAS_TABLES).await? {
+                return Err(Error::ForeignSchema(name.to_owned()));
+            }
+            self.execute(CREATE_VERSIONS_TABLE).await?;
+            for schema in unrecorded_components {
+                self.execute(&version_statement(schema.component, 1)).await?;
+            }
+        }
+
+        for (function, script) in SHARED_SCRIPTS {
+            if !self.query_bool(&format!("{HAS_FUNCTION} '{function}'")).await? {
+                self.execute(script).await?;
+            }
+        }
+        let outdated_components = self.outdated_components().await?;
+        for (schema, from) in &outdated_components {
+            if let Some(refusal) = schema.refuse_live_workers(*from) {
+                self.run_component_script(schema, &refusal).await?;
+            }
+        }
+        for (schema, from) in outdated_components {
+            self.upgrade(schema, from).await?;
+            if let Some(report) = schema.upgrade_report.filter(|_| from > 0) {
+                for row in self
+                    .client
+                    .query_typed(&self.connections.sql(report), &[])
+                    .await?
+                {
+                    tracing::warn!("{}", row.get::<_, &str>(0));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn create_schema(&self) -> Result<(), Error> {
+        // If the role may not create the schema, the error quotes this statement for an administrator to run. The
+        // server formats it first, because a refusal aborts the transaction.
+        let query = "SELECT format('CREATE SCHEMA %I AUTHORIZATION %I', $1, current_user)";
+        let name = self.connections.schema();
+        let advice = self.client.query_typed_one(query, &[(&name, Type::TEXT)]).await?;
+
+        match self.execute("CREATE SCHEMA {schema}").await {
+            Err(Error::Statement { cause, .. })
+                if cause.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) =>
+            {
+                Err(Error::SchemaDenied {
+                    statement: advice.get(0),
+                    cause,
+                })
+            }
+            other => other,
+        }
+    }
+
+    /// The components whose tables are missing or old, each with its version in the database.
+    async fn outdated_components(&self) -> Result<Vec<(&Schema, i64)>, Error> {
+        // A caller without components, such as `esker doctor`, needs no privilege to read the versions.
+        if self.schemas.is_empty() {
+            return Ok(Vec::new());
+        }
+        let rows = self
+            .client
+            .query_typed(&self.connections.sql(ALL_VERSIONS), &[])
+            .await?;
+        pending(self.connections.schema(), &to_versions(&rows), self.schemas)
+    }
+
+    /// The components whose tables exist, but were created before versions were recorded.
+    async fn unrecorded_components(&self) -> Result<Vec<&Schema>, Error> {
+        let mut found = Vec::new();
+        for schema in self.schemas {
+            if let Some(query) = schema.unrecorded
+                && self.query_bool(query).await?
+            {
+                found.push(schema);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Runs one component's scripts from the version `from`, where 0 creates its tables, and records the new version.
+    async fn upgrade(&self, schema: &Schema, from: i64) -> Result<(), Error> {
+        let component = schema.component;
+        for script in schema.scripts(from) {
+            self.run_component_script(schema, script).await?;
+        }
+
+        // New tables are empty, so their deferred indexes cost nothing.
+        if from == 0 {
+            self.execute(&schema.create_indexes()).await?;
+        }
+        self.execute(&schema.record_version()).await?;
+
+        let schema = self.connections.schema();
+        if from > 0 {
+            tracing::warn!(
+                schema,
+                component,
+                "the tables were upgraded; older versions of Esker can no longer use them"
+            );
+        } else {
+            tracing::debug!(schema, component, "the tables were created");
+        }
+        Ok(())
+    }
+
+    async fn run_component_script(&self, schema: &Schema, script: &str) -> Result<(), Error> {
+        let result = self.client.batch_execute(&self.connections.sql(script)).await;
+        result.map_err(|cause| Error::Migration {
+            schema: self.connections.schema().to_owned(),
+            component: schema.component,
+            version: schema.version(),
+            cause: cause.into(),
+        })
+    }
+
+    /// Runs a query whose parameter is the schema's name.
+    async fn query_bool(&self, query: &str) -> Result<bool, Error> {
+        let name = self.connections.schema();
+        let row = self.client.query_typed_one(query, &[(&name, Type::TEXT)]).await?;
+        Ok(row.get(0))
+    }
+
+    async fn execute(&self, template: &str) -> Result<(), Error> {
+        Ok(self.client.batch_execute(&self.connections.sql(template)).await?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn foundation_a_server_older_than_14_is_refused_by_its_name() {
+        assert!(check_server(140_000, "14.0").is_ok() && check_server(180_001, "18.1").is_ok());
+        let refused = check_server(130_014, "13.14 (Debian)").unwrap_err();
+        assert_eq!(
+            refused.to_string(),
+            "the server is Postgres 13.14 (Debian); version 14 or newer is required"
+        );
+    }
+}
