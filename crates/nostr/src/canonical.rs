@@ -1,9 +1,8 @@
 //! Reads the fields of a stored event from its canonical bytes, without parsing them.
 //!
-//! The canonical form is `{"id":"…","pubkey":"…","created_at":N,"kind":N,"tags":[…],"content":"…","sig":"…"}`,
-//! without white space and with one spelling of each string. The id, the key and the start of `created_at` are at
-//! fixed offsets. The stored form of an event in a room (a NIP-29 group) has one more field at the end, its
-//! *audience*.
+//! [`Canonical`] finds the id, the key and `created_at` at the fixed offsets of `layout.rs`. It
+//! walks the tags only when a call needs them. The stored form may end with an audience
+//! (`event/audience.rs`).
 
 use std::borrow::Cow;
 
@@ -14,10 +13,10 @@ use crate::{
     layout::{self, BEFORE_KIND, BEFORE_TAGS, CREATED_AT, ID, PUBKEY},
 };
 
-/// The number of tags that are parsed before the rest is searched as bytes. Preparing a search costs about as much.
-const PARSED_TAGS: usize = 8;
-/// The most values that get a byte search each. For more, parsing the tags once is faster.
-const SEARCHED_VALUES: usize = 4;
+/// Preparing a byte search costs about as much as parsing this many tags.
+const TAGS_PARSED_BEFORE_SEARCH: usize = 8;
+/// For more values, parsing the tags once is faster than a byte search for each.
+const SEARCHED_VALUES_MAX: usize = 4;
 
 /// A view of canonical event JSON ([`crate::Event::json`]). Its fixed layout puts most fields at known offsets.
 #[derive(Clone, Copy)]
@@ -45,7 +44,7 @@ impl<'a> Canonical<'a> {
         if self.kind() != kind::GIFT_WRAP {
             return self.pubkey();
         }
-        let mut recipients = self.values().filter(|(name, _)| *name == b"p");
+        let mut recipients = self.raw_tags().filter(|(name, _)| *name == b"p");
         recipients
             .find_map(|(_, value)| hex::decode(value))
             .map_or_else(|| self.pubkey(), PublicKey)
@@ -53,13 +52,13 @@ impl<'a> Canonical<'a> {
 
     /// Returns the expiration (NIP-40), like [`crate::Event::expiration`].
     pub fn expiration(&self) -> Option<i64> {
-        let mut values = self.values().filter(|(name, _)| *name == b"expiration");
+        let mut values = self.raw_tags().filter(|(name, _)| *name == b"expiration");
         values.find_map(|(_, value)| event::expiration(std::str::from_utf8(value).ok()?))
     }
 
     /// Returns the first `d` value or the empty string, like [`crate::Event::identifier`].
     pub fn identifier(&self) -> Cow<'a, str> {
-        self.values()
+        self.raw_tags()
             .find(|(name, _)| *name == b"d")
             .and_then(|(_, value)| decode(value))
             .unwrap_or_default()
@@ -77,7 +76,7 @@ impl<'a> Canonical<'a> {
     }
 
     /// The names and values of the tags that have both, as they stand between their quotes.
-    fn values(&self) -> TagReader<'a> {
+    fn raw_tags(&self) -> TagReader<'a> {
         let before = CREATED_AT + self.created_at_text().len() + BEFORE_KIND.len();
         let start = before + self.kind_text().len() + BEFORE_TAGS.len();
         TagReader {
@@ -133,13 +132,13 @@ impl<'a> TagReader<'a> {
     /// Returns `true` if a remaining tag has this name, an ASCII letter, and one of these sorted values.
     fn contains(&mut self, letter: u8, values: &[Box<str>]) -> bool {
         let is_match = |(name, value): (&[u8], &[u8])| {
-            name == [letter] && decode(value).is_some_and(|value| event::is_among(values, &value))
+            name == [letter] && decode(value).is_some_and(|value| event::sorted_contains(values, &value))
         };
-        if values.len() > SEARCHED_VALUES {
+        if values.len() > SEARCHED_VALUES_MAX {
             return self.any(is_match);
         }
         // Parse the first tags. If more follow, which a comma shows, search the remaining bytes for each value.
-        self.by_ref().take(PARSED_TAGS).any(is_match)
+        self.by_ref().take(TAGS_PARSED_BEFORE_SEARCH).any(is_match)
             || self.rest.starts_with(b",") && values.iter().any(|value| self.search(letter, value))
     }
 
@@ -157,12 +156,12 @@ impl<'a> TagReader<'a> {
         memchr::memmem::find_iter(self.rest, prefix).any(|start| self.rest[start..].starts_with(&needle))
     }
 
-    /// Reads the string that begins here, and returns it as it stands between its quotes.
-    fn string(&mut self) -> Option<&'a [u8]> {
+    /// Returns the string that begins here, as it stands between its quotes.
+    fn next_string(&mut self) -> Option<&'a [u8]> {
         let contents = self.rest.strip_prefix(b"\"")?;
         let mut at = 0;
         loop {
-            at += escape::plain_run(contents.get(at..)?);
+            at += escape::plain_prefix_len(contents.get(at..)?);
             match contents.get(at)? {
                 b'"' => break,
                 b'\\' => at += 2,
@@ -176,28 +175,27 @@ impl<'a> TagReader<'a> {
         Some(string)
     }
 
-    /// Consumes `byte` if it comes next, and returns whether it did.
-    fn skip(&mut self, byte: u8) -> bool {
+    fn consume_if(&mut self, byte: u8) -> bool {
         let rest = self.rest.strip_prefix(&[byte]);
         self.rest = rest.unwrap_or(self.rest);
         rest.is_some()
     }
 
-    /// The next tag's name, empty for an empty tag, and its value if it has one.
-    fn tag(&mut self) -> Option<(&'a [u8], Option<&'a [u8]>)> {
-        self.skip(b',');
+    /// The name is empty for an empty tag.
+    fn next_tag(&mut self) -> Option<(&'a [u8], Option<&'a [u8]>)> {
+        self.consume_if(b',');
         self.rest = self.rest.strip_prefix(b"[")?;
-        if self.skip(b']') {
+        if self.consume_if(b']') {
             return Some((b"", None));
         }
 
-        let name = self.string()?;
+        let name = self.next_string()?;
         let mut value = None;
-        while self.skip(b',') {
-            let element = self.string()?;
+        while self.consume_if(b',') {
+            let element = self.next_string()?;
             value.get_or_insert(element);
         }
-        self.skip(b']').then_some((name, value))
+        self.consume_if(b']').then_some((name, value))
     }
 }
 
@@ -206,7 +204,7 @@ impl<'a> Iterator for TagReader<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            if let (name, Some(value)) = self.tag()? {
+            if let (name, Some(value)) = self.next_tag()? {
                 return Some((name, value));
             }
         }
@@ -238,7 +236,7 @@ impl EventFields for Canonical<'_> {
         if addressable && test('d', &self.identifier()) || kind::is_replaceable(kind) && test('d', "") {
             return true;
         }
-        self.values().any(|(name, value)| {
+        self.raw_tags().any(|(name, value)| {
             // Canonical JSON escapes no letter.
             event::letter(name)
                 .filter(|name| !(addressable && *name == 'd'))
@@ -250,14 +248,14 @@ impl EventFields for Canonical<'_> {
         match u8::try_from(name) {
             // The `d` tags of an event also depend on its kind.
             Ok(letter) if letter.is_ascii_alphabetic() && letter != b'd' => {
-                self.values().contains(letter, values)
+                self.raw_tags().contains(letter, values)
             }
-            _ => self.any_tag(&mut |found, value| found == name && event::is_among(values, value)),
+            _ => self.any_tag(&mut |found, value| found == name && event::sorted_contains(values, value)),
         }
     }
 
     fn any_long_tag(&self, test: &mut dyn FnMut(&str, &str) -> bool) -> bool {
-        let mut tags = self.values().filter(|(name, _)| event::letter(name).is_none());
+        let mut tags = self.raw_tags().filter(|(name, _)| event::letter(name).is_none());
         tags.any(|(name, value)| {
             decode(name)
                 .zip(decode(value))
@@ -374,7 +372,12 @@ mod tests {
         ];
         let keys = Keys::from_seed(1);
         let mut matches = 0;
-        for before in [0, PARSED_TAGS - 1, PARSED_TAGS, PARSED_TAGS + 1] {
+        for before in [
+            0,
+            TAGS_PARSED_BEFORE_SEARCH - 1,
+            TAGS_PARSED_BEFORE_SEARCH,
+            TAGS_PARSED_BEFORE_SEARCH + 1,
+        ] {
             for (name, value) in texts.iter().flat_map(|name| texts.map(|value| (*name, value))) {
                 let mut tags = vec![vec!["d", "first"]; before];
                 tags.extend([vec![name, value, "p", "x"], vec![], vec!["p"]]);
@@ -399,9 +402,12 @@ mod tests {
     #[test]
     fn store_f13_a_long_list_of_tags_is_parsed_only_for_many_values() {
         let event = Keys::from_seed(1).unsigned(3, 1, &vec![vec!["p", "x"]; 100], "");
-        for (count, parsed) in [(SEARCHED_VALUES, PARSED_TAGS), (SEARCHED_VALUES + 1, 100)] {
+        for (count, parsed) in [
+            (SEARCHED_VALUES_MAX, TAGS_PARSED_BEFORE_SEARCH),
+            (SEARCHED_VALUES_MAX + 1, 100),
+        ] {
             let values: Vec<Box<str>> = (0..count).map(|value| value.to_string().into()).collect();
-            let mut tags = Canonical::new(event.json()).values();
+            let mut tags = Canonical::new(event.json()).raw_tags();
             assert!(!tags.contains(b'p', &values));
             assert_eq!(100 - tags.count(), parsed);
         }

@@ -1,8 +1,8 @@
 //! `HyperLogLog` registers for counting distinct authors across several relays (NIP-45).
 //!
 //! Public keys are random, so eight bytes of a key serve as its hash. The first byte selects one of 256 registers,
-//! which keeps the longest run of leading zero bits seen in the other seven. A client estimates the count from
-//! these maxima. A *mark* is one author's register number and value, packed into two bytes.
+//! which keeps the most leading zero bits seen in the other seven. A client estimates the count from
+//! these maxima.
 
 use std::fmt;
 
@@ -34,7 +34,7 @@ impl DistinctAuthors {
             return None;
         };
         Some(Self {
-            offset: offset(condition.plain(value)),
+            offset: offset(condition.without_long_name(value)),
             registers: Box::new([0; 256]),
         })
     }

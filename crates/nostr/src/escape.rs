@@ -10,7 +10,7 @@ pub(crate) enum Piece<'a> {
     Escaped(char),
 }
 
-// Each constant repeats one byte eight times, so that `plain_run` can test eight bytes in one `u64`.
+// Each constant repeats one byte eight times, so that `plain_prefix_len` can test eight bytes in one `u64`.
 const ONES: u64 = u64::from_ne_bytes([0x01; 8]);
 const HIGH_BITS: u64 = u64::from_ne_bytes([0x80; 8]);
 const QUOTES: u64 = u64::from_ne_bytes([b'"'; 8]);
@@ -24,12 +24,12 @@ fn is_plain(block: &[u8; 32]) -> bool {
 }
 
 /// The number of bytes before the first quote, backslash or control character.
-pub(crate) fn plain_run(bytes: &[u8]) -> usize {
+pub(crate) fn plain_prefix_len(bytes: &[u8]) -> usize {
     // Check 32 bytes at a time with vector instructions, then eight at a time, and then single bytes.
     let (blocks, _) = bytes.as_chunks::<32>();
-    let mut run = 32 * blocks.iter().take_while(|block| is_plain(block)).count();
+    let mut plain = 32 * blocks.iter().take_while(|block| is_plain(block)).count();
 
-    let (words, rest) = bytes[run..].as_chunks::<8>();
+    let (words, rest) = bytes[plain..].as_chunks::<8>();
     for word in words {
         let word = u64::from_le_bytes(*word);
         // These tests set the high bit of each matching byte. A borrow can also mark bytes above a match,
@@ -38,15 +38,16 @@ pub(crate) fn plain_run(bytes: &[u8]) -> usize {
         let below_space = word.wrapping_sub(SPACES) & !word;
         let found = (zero_bytes(word ^ QUOTES) | zero_bytes(word ^ BACKSLASHES) | below_space) & HIGH_BITS;
         if found != 0 {
-            return run + found.trailing_zeros() as usize / 8;
+            return plain + found.trailing_zeros() as usize / 8;
         }
-        run += 8;
+        plain += 8;
     }
 
-    run + rest
-        .iter()
-        .position(|byte| matches!(byte, b'"' | b'\\' | ..b' '))
-        .unwrap_or(rest.len())
+    plain
+        + rest
+            .iter()
+            .position(|byte| matches!(byte, b'"' | b'\\' | ..b' '))
+            .unwrap_or(rest.len())
 }
 
 /// Decodes a leading `\uXXXX`, or a surrogate pair of them. Returns the character and the number of bytes read.
@@ -77,9 +78,9 @@ pub(crate) fn pieces(raw: &str) -> impl Iterator<Item = Piece<'_>> {
             if rest.is_empty() {
                 return None;
             }
-            let (run, after) = rest.split_at(memchr::memchr(b'\\', rest.as_bytes()).unwrap_or(rest.len()));
+            let (plain, after) = rest.split_at(memchr::memchr(b'\\', rest.as_bytes()).unwrap_or(rest.len()));
             rest = after;
-            return Some(Piece::Plain(run));
+            return Some(Piece::Plain(plain));
         };
 
         let mut chars = escape.chars();
@@ -105,7 +106,7 @@ pub(crate) fn pieces(raw: &str) -> impl Iterator<Item = Piece<'_>> {
 pub(crate) fn unescape(raw: &str, text: &mut String) {
     for piece in pieces(raw) {
         match piece {
-            Piece::Plain(run) => text.push_str(run),
+            Piece::Plain(plain) => text.push_str(plain),
             Piece::Escaped(char) => text.push(char),
         }
     }
@@ -135,8 +136,8 @@ pub(crate) fn write_string(text: &str, out: &mut Vec<u8>) {
     out.push(b'"');
     let mut rest = text;
     loop {
-        let (run, after) = rest.split_at(plain_run(rest.as_bytes()));
-        out.extend_from_slice(run.as_bytes());
+        let (plain, after) = rest.split_at(plain_prefix_len(rest.as_bytes()));
+        out.extend_from_slice(plain.as_bytes());
         let mut chars = after.chars();
         let Some(char) = chars.next() else { break };
         write_char(char, out);
@@ -179,7 +180,7 @@ mod tests {
                     let mut bytes = vec![b'a'; length];
                     bytes[at] = byte;
                     assert_eq!(
-                        plain_run(&bytes),
+                        plain_prefix_len(&bytes),
                         if ends { at } else { length },
                         "{byte} at {at} of {length}"
                     );

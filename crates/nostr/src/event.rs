@@ -1,7 +1,6 @@
 //! An event. It is parsed once, and its canonical JSON is kept as one shared slice.
 //!
-//! The *canonical JSON* is the one serialisation that is stored and sent: fields in a fixed order, no white space,
-//! and one spelling of each string. It ends with the content and the signature, which are read from it on demand.
+//! The content and the signature come last in that JSON, and are read from it on demand.
 
 use std::{
     borrow::Cow,
@@ -52,7 +51,7 @@ pub trait EventFields {
     /// Returns `true` if an indexed tag has this name and one of these values, which are sorted.
     #[doc(hidden)]
     fn has_indexed_tag(&self, name: char, values: &[Box<str>]) -> bool {
-        self.any_tag(&mut |found, value| found == name && is_among(values, value))
+        self.any_tag(&mut |found, value| found == name && sorted_contains(values, value))
     }
 
     /// The room that a store keeps with the event (STORE-A01).
@@ -76,19 +75,19 @@ pub struct Event {
     /// The start of the content in `json`, at its opening quote.
     content_start: usize,
     tags: TagTexts,
-    /// The room (NIP-29 group) to which a store has assigned the event. It is not part of `json`.
+    /// Not part of `json`.
     audience: Option<Box<audience::Audience>>,
 }
 
-/// The elements of all tags, unescaped and joined.
-/// For `[["e","ab"],["t"]]`, `text` is `eabt`, `elements` is `[1, 3, 4]`, and `tags` is `[2, 3]`.
+/// The elements of all tags, unescaped and joined. For `[["e","ab"],["t"]]`, `text` is `eabt`,
+/// `element_ends` is `[1, 3, 4]`, and `tag_ends` is `[2, 3]`.
 #[derive(Clone, Default)]
 struct TagTexts {
     text: Box<str>,
-    /// The end of each element in `text`.
-    elements: Box<[u32]>,
-    /// The number of elements up to the end of each tag.
-    tags: Box<[u32]>,
+    /// Offsets into `text`.
+    element_ends: Box<[u32]>,
+    /// Indexes into `element_ends`.
+    tag_ends: Box<[u32]>,
 }
 
 /// Why the input is not a valid event. The message names the field (RELAY-02).
@@ -155,7 +154,7 @@ impl Event {
 
     /// The tags, in order.
     pub fn tags(&self) -> impl ExactSizeIterator<Item = Tag<'_>> + Clone {
-        (0..self.tags.tags.len()).map(|index| Tag { event: self, index })
+        (0..self.tags.tag_ends.len()).map(|index| Tag { event: self, index })
     }
 
     /// The content, unescaped.
@@ -181,7 +180,7 @@ impl Event {
     /// Returns the identifier of an addressable event: the first `d` value, or the empty string (STORE-F05). A `d`
     /// tag without a value is ignored.
     pub fn identifier(&self) -> &str {
-        self.values()
+        self.names_and_values()
             .find(|(name, _)| *name == "d")
             .map_or("", |(_, value)| value)
     }
@@ -189,7 +188,7 @@ impl Event {
     /// Returns the expiration in unix seconds (NIP-40), from the first `expiration` tag whose value is an integer
     /// above 0. Values that overflow 64 bits saturate.
     pub fn expiration(&self) -> Option<i64> {
-        self.values()
+        self.names_and_values()
             .filter(|(name, _)| *name == "expiration")
             .find_map(|(_, value)| expiration(value))
     }
@@ -200,14 +199,13 @@ impl Event {
             return self.pubkey;
         }
 
-        let mut recipients = self.values().filter(|(name, _)| *name == "p");
+        let mut recipients = self.names_and_values().filter(|(name, _)| *name == "p");
         recipients
             .find_map(|(_, value)| PublicKey::from_hex(value))
             .unwrap_or(self.pubkey)
     }
 
-    /// Names and values of the tags that have both.
-    fn values(&self) -> impl Iterator<Item = (&str, &str)> {
+    fn names_and_values(&self) -> impl Iterator<Item = (&str, &str)> {
         self.tags().filter_map(|tag| Some((tag.get(0)?, tag.get(1)?)))
     }
 }
@@ -220,8 +218,7 @@ pub(crate) fn expiration(value: &str) -> Option<i64> {
     Some(scan::saturating_i64(value)).filter(|seconds| *seconds > 0)
 }
 
-/// Returns `true` if a sorted list has the value.
-pub(crate) fn is_among(values: &[Box<str>], value: &str) -> bool {
+pub(crate) fn sorted_contains(values: &[Box<str>], value: &str) -> bool {
     values.binary_search_by(|other| (**other).cmp(value)).is_ok()
 }
 
@@ -302,19 +299,23 @@ pub struct Tag<'a> {
 impl<'a> Tag<'a> {
     /// Returns element `n`. The name is element 0.
     pub fn get(&self, n: usize) -> Option<&'a str> {
-        let TagTexts { text, elements, tags } = &self.event.tags;
-        // Both lists hold ends, so a tag or an element starts where its predecessor ends.
+        let TagTexts {
+            text,
+            element_ends,
+            tag_ends,
+        } = &self.event.tags;
+        // A tag or an element starts where its predecessor ends.
         let first = self
             .index
             .checked_sub(1)
-            .map_or(0, |before| tags[before] as usize);
+            .map_or(0, |before| tag_ends[before] as usize);
         let element = first
             .checked_add(n)
-            .filter(|element| *element < tags[self.index] as usize)?;
+            .filter(|element| *element < tag_ends[self.index] as usize)?;
         let start = element
             .checked_sub(1)
-            .map_or(0, |before| elements[before] as usize);
-        Some(&text[start..elements[element] as usize])
+            .map_or(0, |before| element_ends[before] as usize);
+        Some(&text[start..element_ends[element] as usize])
     }
 
     /// The elements, in order.

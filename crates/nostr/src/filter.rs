@@ -2,19 +2,17 @@
 //!
 //! A condition `#x` needs a tag named `x` with any one of its values, and `&x` needs such a tag for each value.
 //!
-//! A tag name that is not one ASCII letter is *long*. Since `TagCondition::name` is a single `char`, a condition on a
-//! long name has the placeholder `TagCondition::LONG` there, and the real name in front of each value. The module
-//! `long_tags` has that encoding: `long_name` returns the real name, `plain` returns a value without it, and
-//! `TagCondition::any_tag` passes an event's tags to a test in the encoded form.
+//! `long_tags.rs` encodes the conditions on tags whose names are not one letter, and `display.rs`
+//! writes a filter as JSON.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use crate::{
-    escape::quoted,
     event::{EventFields, EventId, PublicKey},
     kind::APP_DATA,
 };
 
+mod display;
 mod long_tags;
 mod parse;
 
@@ -64,6 +62,15 @@ pub struct TagCondition {
     pub name: char,
     /// The values. A plain condition (`#x`) needs any one of them, and `&x` needs all of them (STORE-F03).
     pub values: SortedList<Box<str>>,
+}
+
+/// How many of a condition's values an event must have.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Quantifier {
+    /// `#x`
+    Any,
+    /// `&x`
+    All,
 }
 
 /// Selects events for a subscription, a query, a count or a deletion.
@@ -270,6 +277,13 @@ impl Filter {
             && self.reader.as_ref().is_none_or(|reader| reader.sees(event))
     }
 
+    fn conditions_mut(&mut self, quantifier: Quantifier) -> &mut Vec<TagCondition> {
+        match quantifier {
+            Quantifier::Any => &mut self.tags,
+            Quantifier::All => &mut self.tags_all,
+        }
+    }
+
     /// True if the event has a value of `#x` that `&x` does not name. A client repeats the values of `&x` in `#x` for
     /// relays that do not know `&x`. If `#x` has no other values, it constrains nothing.
     fn matches_any_value(&self, condition: &TagCondition, event: &impl EventFields) -> bool {
@@ -314,78 +328,6 @@ impl TagCondition {
                 }
                 missing == 0
             })
-    }
-}
-
-/// The filter as one line of JSON, as clients send it.
-impl fmt::Display for Filter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut object = ObjectWriter { f, first: true };
-        object.list("ids", self.ids.as_deref(), |f, id| write!(f, "\"{id}\""))?;
-        object.list("authors", self.authors.as_deref(), |f, author| {
-            write!(f, "\"{author}\"")
-        })?;
-        object.list("kinds", self.kinds.as_deref(), |f, kind| write!(f, "{kind}"))?;
-
-        for (sign, conditions) in [('#', &self.tags), ('&', &self.tags_all)] {
-            for condition in conditions {
-                let name = condition
-                    .long_name()
-                    .map_or_else(|| condition.name.to_string(), str::to_owned);
-                object.list(&format!("{sign}{name}"), Some(&condition.values), |f, value| {
-                    f.write_str(&quoted(condition.plain(value)))
-                })?;
-            }
-        }
-        if self.unindexed_tag && self.long_names().next().is_none() {
-            // The tag's name was not kept. This placeholder makes the printed filter match nothing too.
-            object.list("#unindexed", Some(&[]), |_, (): &()| Ok(()))?;
-        }
-
-        object.value("since", self.since)?;
-        object.value("until", self.until)?;
-        object.value("limit", self.limit)?;
-        object.value("search", self.search.as_deref().map(quoted))?;
-        object.end()
-    }
-}
-
-/// Writes a JSON object, and omits the members whose value is `None`.
-struct ObjectWriter<'f, 'b> {
-    f: &'f mut fmt::Formatter<'b>,
-    first: bool,
-}
-
-impl ObjectWriter<'_, '_> {
-    fn key(&mut self, key: &str) -> fmt::Result {
-        self.f
-            .write_str(if std::mem::take(&mut self.first) { "{" } else { "," })?;
-        write!(self.f, "{}:", quoted(key))
-    }
-
-    fn value(&mut self, key: &str, value: Option<impl fmt::Display>) -> fmt::Result {
-        let Some(value) = value else { return Ok(()) };
-        self.key(key)?;
-        write!(self.f, "{value}")
-    }
-
-    fn list<T>(
-        &mut self,
-        key: &str,
-        values: Option<&[T]>,
-        write: impl Fn(&mut fmt::Formatter<'_>, &T) -> fmt::Result,
-    ) -> fmt::Result {
-        let Some(values) = values else { return Ok(()) };
-        self.key(key)?;
-        for (index, value) in values.iter().enumerate() {
-            self.f.write_str(if index == 0 { "[" } else { "," })?;
-            write(self.f, value)?;
-        }
-        self.f.write_str(if values.is_empty() { "[]" } else { "]" })
-    }
-
-    fn end(self) -> fmt::Result {
-        self.f.write_str(if self.first { "{}" } else { "}" })
     }
 }
 

@@ -74,7 +74,6 @@ impl Keys {
     ///
     /// Panics if the event's JSON would be larger than 4 GiB.
     pub fn sign<S: AsRef<str>>(&self, kind: u16, created_at: i64, tags: &[Vec<S>], content: &str) -> Event {
-        // The draft is the event's JSON with placeholders for the id and the signature, which `seal` fills in.
         let draft = Draft::unsealed(&self.public.0, kind, created_at, tags, content);
         let id = draft.id();
         let sig = schnorr::sign_no_aux_rand(&id.0, &self.pair);

@@ -2,6 +2,9 @@
 //!
 //! Nostr as pure values: events, filters, messages, kinds. No I/O, no clock, no runtime.
 //!
+//! An event has one *canonical JSON*, which is stored and sent unchanged: fields in a fixed order, no white space, and
+//! the one spelling of each string that `JSON.stringify` gives.
+//!
 //! # Code map
 //!
 //! - `event.rs`: a parsed event. `canonical.rs`: a stored event that is read in place, without parsing.

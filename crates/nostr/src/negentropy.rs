@@ -4,8 +4,9 @@
 //! list. Both sides answer each message with [`Set::answer`], which is stateless. The items of a large set are
 //! loaded on demand: see [`Step`].
 //!
-//! An *item* is the time and id of an event. A set is divided into *runs* of neighbouring items, and a run is the
-//! unit of loading.
+//! A set of [`Item`]s is divided into *runs* of neighbours, and a run is the unit of loading. A
+//! *bound* is a position between items, and has the type [`Item`] too. A range includes its lower
+//! bound, and excludes its upper one.
 
 mod answer;
 mod items;

@@ -128,9 +128,9 @@ pub fn decode(text: &str) -> Option<(Entity, [u8; 32])> {
     // Clients copy them as links (NIP-21).
     let text = text.strip_prefix("nostr:").unwrap_or(text);
     let (prefix, _) = text.rsplit_once('1')?;
-    // A bech32 string is a prefix, `1`, and data. `in_fields` is true if the data is a list of type-length-value
-    // fields, and false if it is the bare 32 bytes.
-    let (entity, in_fields) = match prefix {
+    // The data after the prefix and `1` is either a list of type-length-value fields or the bare 32
+    // bytes.
+    let (entity, has_fields) = match prefix {
         "note" => (Entity::Event, false),
         "nevent" => (Entity::Event, true),
         "npub" => (Entity::Key, false),
@@ -139,7 +139,7 @@ pub fn decode(text: &str) -> Option<(Entity, [u8; 32])> {
     };
 
     let bytes: Vec<u8> = checked(text)?.byte_iter().collect();
-    let id = if in_fields { first_field(&bytes)? } else { &bytes };
+    let id = if has_fields { first_field(&bytes)? } else { &bytes };
     Some((entity, id.try_into().ok()?))
 }
 
@@ -170,10 +170,10 @@ fn cause(text: &str, entity: Entity) -> Option<String> {
         return Some(format!("{letter:?} is not allowed after `{prefix}1`"));
     }
 
-    let difference = data.len().abs_diff(FIXED_LENGTH);
+    let difference = data.len().abs_diff(BARE_DATA_CHARACTERS);
     if has_fixed_length && difference > 0 {
         let plural = if difference == 1 { "" } else { "s" };
-        let side = if data.len() < FIXED_LENGTH {
+        let side = if data.len() < BARE_DATA_CHARACTERS {
             "short"
         } else {
             "long"
@@ -187,7 +187,7 @@ fn cause(text: &str, entity: Entity) -> Option<String> {
 }
 
 /// The number of characters after `npub1` or `note1`: 32 bytes at five bits per character, and the checksum.
-const FIXED_LENGTH: usize = 52 + Bech32::CHECKSUM_LENGTH;
+const BARE_DATA_CHARACTERS: usize = 52 + Bech32::CHECKSUM_LENGTH;
 
 /// The text, if its checksum matches.
 fn checked(text: &str) -> Option<CheckedHrpstring<'_>> {

@@ -1,7 +1,6 @@
 //! A strict JSON scanner (RFC 8259). It returns slices of its input, and never recurses.
 //!
-//! The parsers of events, filters and messages are built on it. The *canonical spelling* of a value is the single
-//! form in which Esker stores and sends it.
+//! The parsers of events, filters and messages are built on it.
 
 use std::{borrow::Cow, collections::HashSet};
 
@@ -9,15 +8,13 @@ pub(crate) use esker_support::text::cut;
 
 use crate::escape::{self, Piece};
 
-/// The deepest nesting of a skipped value. `Scanner::skip` keeps one bit of a `u64` for each level.
+/// The deepest nesting of a skipped value. `Scanner::skip_value` keeps one bit of a `u64` for each level.
 pub(crate) const MAX_DEPTH: u32 = 64;
 
 /// A syntax error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ScanError {
-    /// Byte offset.
     pub(crate) at: usize,
-    /// The expected text.
     pub(crate) expected: &'static str,
 }
 
@@ -27,14 +24,13 @@ type Result<T> = std::result::Result<T, ScanError>;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RawStr<'a> {
     pub(crate) raw: &'a str,
-    /// True if `raw` contains an escape.
-    pub(crate) escaped: bool,
+    pub(crate) has_escape: bool,
 }
 
 impl<'a> RawStr<'a> {
     /// The unescaped string, borrowed if nothing was escaped.
     pub(crate) fn decode(self) -> Cow<'a, str> {
-        if !self.escaped {
+        if !self.has_escape {
             return Cow::Borrowed(self.raw);
         }
         let mut text = String::with_capacity(self.raw.len());
@@ -44,7 +40,7 @@ impl<'a> RawStr<'a> {
 
     /// Appends the unescaped string.
     pub(crate) fn push_to(self, text: &mut String) {
-        if self.escaped {
+        if self.has_escape {
             escape::unescape(self.raw, text);
         } else {
             text.push_str(self.raw);
@@ -53,20 +49,20 @@ impl<'a> RawStr<'a> {
 
     /// Appends the string in canonical spelling, without quotes.
     pub(crate) fn write_canonical(self, out: &mut Vec<u8>) {
-        if !self.escaped {
+        if !self.has_escape {
             out.extend_from_slice(self.raw.as_bytes());
             return;
         }
         for piece in escape::pieces(self.raw) {
             match piece {
-                Piece::Plain(run) => out.extend_from_slice(run.as_bytes()),
+                Piece::Plain(plain) => out.extend_from_slice(plain.as_bytes()),
                 Piece::Escaped(char) => escape::write_char(char, out),
             }
         }
     }
 }
 
-/// The bytes of white space that are skipped at once in a long run.
+/// The bytes of white space that are skipped at once.
 const SPACE_BLOCK: usize = 32;
 
 fn is_space(byte: u8) -> bool {
@@ -85,22 +81,19 @@ impl<'a> Scanner<'a> {
         Self { text, at: 0 }
     }
 
-    /// The offset of the next byte to read.
     pub(crate) fn position(&self) -> usize {
         self.at
     }
 
-    /// The rest of the text.
     pub(crate) fn rest(&self) -> &'a str {
         &self.text[self.at..]
     }
 
-    /// The text from `start` to here.
-    pub(crate) fn since(&self, start: usize) -> &'a str {
+    pub(crate) fn text_since(&self, start: usize) -> &'a str {
         &self.text[start..self.at]
     }
 
-    fn byte(&self) -> Option<u8> {
+    fn next_byte(&self) -> Option<u8> {
         self.text.as_bytes().get(self.at).copied()
     }
 
@@ -114,7 +107,7 @@ impl<'a> Scanner<'a> {
     /// Skips white space, and returns the next byte without consuming it.
     #[inline]
     pub(crate) fn peek(&mut self) -> Option<u8> {
-        match self.byte() {
+        match self.next_byte() {
             // No white space is above the space character, so one comparison settles the common case.
             Some(..=b' ') => self.peek_after_space(),
             byte => byte,
@@ -123,19 +116,19 @@ impl<'a> Scanner<'a> {
 
     #[cold]
     fn peek_after_space(&mut self) -> Option<u8> {
-        let mut run = 0;
-        while self.byte().is_some_and(is_space) {
+        let mut spaces = 0;
+        while self.next_byte().is_some_and(is_space) {
             self.at += 1;
-            run += 1;
-            if run == SPACE_BLOCK {
+            spaces += 1;
+            if spaces == SPACE_BLOCK {
                 self.skip_blocks_of_space();
             }
         }
-        self.byte()
+        self.next_byte()
     }
 
-    /// Skips white space in blocks, which is ten times as fast. Long runs are cheap for a client to send: a
-    /// megabyte compresses to a kilobyte.
+    /// Skips white space in blocks, which is ten times as fast. A client can send much of it
+    /// cheaply: a megabyte compresses to a kilobyte.
     fn skip_blocks_of_space(&mut self) {
         let (blocks, _) = self.text.as_bytes()[self.at..].as_chunks::<SPACE_BLOCK>();
         // `all` would short-circuit, which keeps the compiler from vectorising the loop.
@@ -146,7 +139,7 @@ impl<'a> Scanner<'a> {
 
     /// Reads `byte`, or fails with the expected text.
     #[inline]
-    pub(crate) fn take(&mut self, byte: u8, expected: &'static str) -> Result<()> {
+    pub(crate) fn expect(&mut self, byte: u8, expected: &'static str) -> Result<()> {
         if self.peek() != Some(byte) {
             return self.error(expected);
         }
@@ -154,60 +147,61 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    /// True if the list or object has another member. Reads the comma before it, or the closing bracket.
-    ///
-    /// `close` is that bracket. `first` must be true before the first member, which has no comma; this call clears
-    /// it.
+    /// True if the list or object has another member. Reads the comma before it, or the closing
+    /// bracket. Clears `is_first_member`, before which there is no comma.
     #[inline]
-    pub(crate) fn more(&mut self, close: u8, first: &mut bool) -> Result<bool> {
+    pub(crate) fn has_next_member(
+        &mut self,
+        closing_bracket: u8,
+        is_first_member: &mut bool,
+    ) -> Result<bool> {
         let next = self.peek();
-        if next == Some(close) {
+        if next == Some(closing_bracket) {
             self.at += 1;
             return Ok(false);
         }
-        if std::mem::take(first) {
+        if std::mem::take(is_first_member) {
             return Ok(true);
         }
 
         if next != Some(b',') {
-            return self.error(if close == b'}' {
+            return self.error(if closing_bracket == b'}' {
                 "a comma or }"
             } else {
                 "a comma or ]"
             });
         }
         self.at += 1;
-        if self.peek() == Some(close) {
+        if self.peek() == Some(closing_bracket) {
             return self.error("another member after the comma");
         }
         Ok(true)
     }
 
-    /// Reads an object's next key, with the colon.
+    /// Also reads the colon.
     pub(crate) fn key(&mut self) -> Result<Cow<'a, str>> {
         if self.peek() != Some(b'"') {
             return self.error("a key in double quotes");
         }
         let key = self.string()?;
-        self.take(b':', "a colon after the key")?;
+        self.expect(b':', "a colon after the key")?;
         Ok(key.decode())
     }
 
-    /// Reads a string.
     pub(crate) fn string(&mut self) -> Result<RawStr<'a>> {
-        self.take(b'"', "a string")?;
+        self.expect(b'"', "a string")?;
         let start = self.at;
-        let mut escaped = false;
+        let mut has_escape = false;
         loop {
-            self.at += escape::plain_run(&self.text.as_bytes()[self.at..]);
-            match self.byte() {
+            self.at += escape::plain_prefix_len(&self.text.as_bytes()[self.at..]);
+            match self.next_byte() {
                 Some(b'"') => {
-                    let raw = self.since(start);
+                    let raw = self.text_since(start);
                     self.at += 1;
-                    return Ok(RawStr { raw, escaped });
+                    return Ok(RawStr { raw, has_escape });
                 }
                 Some(b'\\') => {
-                    escaped = true;
+                    has_escape = true;
                     self.escape()?;
                 }
                 Some(_) => return self.error("no control character inside a string (escape it)"),
@@ -249,36 +243,36 @@ impl<'a> Scanner<'a> {
 
     fn number(&mut self) -> Result<&'a str> {
         let start = self.at;
-        if self.byte() == Some(b'-') {
+        if self.next_byte() == Some(b'-') {
             self.at += 1;
         }
-        if self.byte() == Some(b'0') {
+        if self.next_byte() == Some(b'0') {
             self.at += 1;
-            if self.byte().is_some_and(|byte| byte.is_ascii_digit()) {
+            if self.next_byte().is_some_and(|byte| byte.is_ascii_digit()) {
                 return self.error("no leading zero");
             }
         } else {
             self.digits()?;
         }
 
-        if self.byte() == Some(b'.') {
+        if self.next_byte() == Some(b'.') {
             self.at += 1;
             self.digits()?;
         }
 
-        if let Some(b'e' | b'E') = self.byte() {
+        if let Some(b'e' | b'E') = self.next_byte() {
             self.at += 1;
-            if let Some(b'+' | b'-') = self.byte() {
+            if let Some(b'+' | b'-') = self.next_byte() {
                 self.at += 1;
             }
             self.digits()?;
         }
-        Ok(self.since(start))
+        Ok(self.text_since(start))
     }
 
     fn digits(&mut self) -> Result<()> {
         let start = self.at;
-        while self.byte().is_some_and(|byte| byte.is_ascii_digit()) {
+        while self.next_byte().is_some_and(|byte| byte.is_ascii_digit()) {
             self.at += 1;
         }
         if self.at == start {
@@ -289,11 +283,11 @@ impl<'a> Scanner<'a> {
     }
 
     /// Skips one well-formed value of any type.
-    pub(crate) fn skip(&mut self) -> Result<()> {
+    pub(crate) fn skip_value(&mut self) -> Result<()> {
         // A stack with one bit for each open bracket: 1 for an object, 0 for a list. The lowest bit is the innermost.
         let mut object_bits = 0_u64;
         let mut depth = 0;
-        let mut first = true;
+        let mut is_first_member = true;
         loop {
             // Read a scalar, or the opening bracket of a list or an object.
             match self.peek() {
@@ -304,7 +298,7 @@ impl<'a> Scanner<'a> {
                     self.at += 1;
                     depth += 1;
                     object_bits = object_bits << 1 | u64::from(open == b'{');
-                    first = true;
+                    is_first_member = true;
                 }
                 Some(b'"') => drop(self.string()?),
                 Some(b'-' | b'0'..=b'9') => drop(self.number()?),
@@ -320,7 +314,7 @@ impl<'a> Scanner<'a> {
                     return Ok(());
                 }
                 let in_object = object_bits & 1 == 1;
-                if self.more(if in_object { b'}' } else { b']' }, &mut first)? {
+                if self.has_next_member(if in_object { b'}' } else { b']' }, &mut is_first_member)? {
                     if in_object {
                         self.key()?;
                     }
@@ -328,7 +322,7 @@ impl<'a> Scanner<'a> {
                 }
                 depth -= 1;
                 object_bits >>= 1;
-                first = false;
+                is_first_member = false;
             }
         }
     }
@@ -346,7 +340,7 @@ impl<'a> Scanner<'a> {
     /// Reads a string of exactly `length` bytes, such as an id in hexadecimal, without looking at them. The caller must
     /// check that they have no quote, backslash or control character.
     pub(crate) fn fixed_string(&mut self, length: usize) -> Option<&'a [u8]> {
-        self.take(b'"', "a string").ok()?;
+        self.expect(b'"', "a string").ok()?;
         let bytes = self
             .text
             .as_bytes()
@@ -357,7 +351,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Checks that nothing follows.
-    pub(crate) fn end(&mut self) -> Result<()> {
+    pub(crate) fn expect_end(&mut self) -> Result<()> {
         if self.peek().is_some() {
             self.error("nothing after the last bracket")
         } else {
@@ -366,7 +360,6 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// Reads `bytes` as UTF-8.
 pub(crate) fn text(bytes: &[u8]) -> Result<&str> {
     std::str::from_utf8(bytes).map_err(|error| ScanError {
         at: error.valid_up_to(),
@@ -398,10 +391,10 @@ pub(crate) fn saturating_i64(integer: &str) -> i64 {
 mod tests {
     use super::*;
 
-    fn skip(json: &str) -> std::result::Result<usize, ScanError> {
+    fn skip_value(json: &str) -> std::result::Result<usize, ScanError> {
         let mut scanner = Scanner::new(json);
-        scanner.skip()?;
-        scanner.end()?;
+        scanner.skip_value()?;
+        scanner.expect_end()?;
         Ok(scanner.position())
     }
 
@@ -410,7 +403,7 @@ mod tests {
         for len in (0..200).chain([100_000]) {
             let space: String = " \t\n\r".chars().cycle().take(len).collect();
             let json = format!("{space}[{space}1{space},2]{space}");
-            assert_eq!(skip(&json).unwrap(), json.len(), "{len}");
+            assert_eq!(skip_value(&json).unwrap(), json.len(), "{len}");
             assert_eq!(Scanner::new(&format!("{space}x")).peek(), Some(b'x'), "{len}");
         }
     }
@@ -434,7 +427,7 @@ mod tests {
             " [ 1 , [ ] , { \"a\" : [ null , true ] , \"b\" : \"\\u0041\\ud83d\\ude00\\/\" } ] \r\n\t",
             "\"\"",
         ] {
-            assert!(skip(json).is_ok(), "{json}: {:?}", skip(json));
+            assert!(skip_value(json).is_ok(), "{json}: {:?}", skip_value(json));
         }
     }
 
@@ -491,20 +484,20 @@ mod tests {
             "[1,,2]",
             "\u{a0}1",
         ] {
-            assert!(skip(json).is_err(), "{json:?}");
+            assert!(skip_value(json).is_err(), "{json:?}");
         }
     }
 
     #[test]
     fn nesting_is_bounded_and_costs_no_stack() {
         let nested = |depth: usize| "[".repeat(depth) + &"]".repeat(depth);
-        assert!(skip(&nested(64)).is_ok());
+        assert!(skip_value(&nested(64)).is_ok());
         assert_eq!(
-            skip(&nested(65)).unwrap_err().expected,
+            skip_value(&nested(65)).unwrap_err().expected,
             "at most 64 levels of nesting"
         );
-        assert!(skip(&"[".repeat(1_000_000)).is_err());
-        assert!(skip(&"{\"a\":[".repeat(40)).is_err());
+        assert!(skip_value(&"[".repeat(1_000_000)).is_err());
+        assert!(skip_value(&"{\"a\":[".repeat(40)).is_err());
     }
 
     #[test]

@@ -254,7 +254,6 @@ pub fn filter(rng: &mut Rng, known: &[Event]) -> Filter {
     filter
 }
 
-/// Returns one or two tag conditions with different names.
 fn conditions(rng: &mut Rng) -> Vec<TagCondition> {
     let mut conditions: Vec<TagCondition> = Vec::new();
     for _ in 0..=rng.below(2) {
@@ -275,31 +274,30 @@ fn conditions(rng: &mut Rng) -> Vec<TagCondition> {
 
 /// A second, deliberately plain [`Filter::matches`] to compare with.
 pub fn naive_match(filter: &Filter, event: &Event) -> bool {
-    // Collect the indexed tags as names and values.
-    let mut pairs: Vec<(String, String)> = Vec::new();
+    let mut indexed_tags: Vec<(String, String)> = Vec::new();
     for tag in event.tags() {
         let elements: Vec<&str> = tag.elements().collect();
         if elements.len() >= 2 && matches!(elements[0].as_bytes(), [b'a'..=b'z' | b'A'..=b'Z']) {
-            pairs.push((elements[0].to_owned(), elements[1].to_owned()));
+            indexed_tags.push((elements[0].to_owned(), elements[1].to_owned()));
         }
     }
 
     // A replaceable event counts as having an empty `d` tag.
     if matches!(event.kind(), 0 | 3 | 10_000..20_000) {
-        pairs.push(("d".to_owned(), String::new()));
+        indexed_tags.push(("d".to_owned(), String::new()));
     }
     // An addressable event counts as having exactly one `d` tag: its first, or an empty one.
     if (30_000..40_000).contains(&event.kind()) {
-        let d = pairs
+        let d = indexed_tags
             .iter()
             .find(|pair| pair.0 == "d")
             .map_or_else(String::new, |pair| pair.1.clone());
-        pairs.retain(|pair| pair.0 != "d");
-        pairs.push(("d".to_owned(), d));
+        indexed_tags.retain(|pair| pair.0 != "d");
+        indexed_tags.push(("d".to_owned(), d));
     }
 
     let has = |condition: &TagCondition, value: &str| {
-        pairs.contains(&(condition.name.to_string(), value.to_owned()))
+        indexed_tags.contains(&(condition.name.to_string(), value.to_owned()))
     };
 
     if filter.unindexed_tag {

@@ -5,9 +5,6 @@
 //!
 //! - the event's former offset, if it got its audience after it was stored;
 //! - `true`, if the event is a reply that arrived before its parent.
-//!
-//! A *room* is a NIP-29 group, and an *offset* is a position in the store's change log. The *canonical JSON* is the
-//! event's one serialisation, as clients receive it.
 
 use std::borrow::Cow;
 

@@ -19,16 +19,21 @@ const EXPECTED_KIND: &str = "an integer from 0 to 65535";
 /// The largest integer that JavaScript reads exactly. For a later time, clients would compute a different id.
 const CREATED_AT_MAX: i64 = (1 << 53) - 1;
 
-/// The fields of an event that have been read so far. An integer has both its source text and its value.
+/// The fields of an event that have been read so far.
 #[derive(Default)]
 struct ParsedFields<'a> {
     id: Option<[u8; 32]>,
     pubkey: Option<[u8; 32]>,
-    created_at: Option<(&'a str, i64)>,
-    kind: Option<(&'a str, u16)>,
+    created_at: Option<ParsedInteger<'a, i64>>,
+    kind: Option<ParsedInteger<'a, u16>>,
     tags: Option<ParsedTags<'a>>,
     content: Option<RawStr<'a>>,
     sig: Option<[u8; 64]>,
+}
+
+struct ParsedInteger<'a, T> {
+    source: &'a str,
+    value: T,
 }
 
 struct ParsedTags<'a> {
@@ -48,15 +53,15 @@ impl Event {
         let fields = ParsedFields::read(json)?;
         let id = fields.id.ok_or(EventError::Missing("id"))?;
         let pubkey = fields.pubkey.ok_or(EventError::Missing("pubkey"))?;
-        let (created_at_text, created_at) = fields.created_at.ok_or(EventError::Missing("created_at"))?;
-        let (kind_text, kind) = fields.kind.ok_or(EventError::Missing("kind"))?;
+        let created_at = fields.created_at.ok_or(EventError::Missing("created_at"))?;
+        let kind = fields.kind.ok_or(EventError::Missing("kind"))?;
         let tags = fields.tags.ok_or(EventError::Missing("tags"))?;
         let content = fields.content.ok_or(EventError::Missing("content"))?;
         let sig = fields.sig.ok_or(EventError::Missing("sig"))?;
 
-        // `Draft` writes the canonical JSON, except for the tags and the content. That JSON is never longer than its
-        // source, so the source's length suffices as the capacity.
-        let mut draft = Draft::new(json.len(), &id, &pubkey, created_at_text, kind_text);
+        // The canonical JSON is never longer than its source, so the source's length suffices as
+        // the capacity.
+        let mut draft = Draft::new(json.len(), &id, &pubkey, created_at.source, kind.source);
         match tags.canonical {
             Some(canonical) => draft.json.extend_from_slice(canonical.as_bytes()),
             None => layout::write_tags(tags.texts.iter(), &mut draft.json),
@@ -75,8 +80,8 @@ impl Event {
         Ok(Self {
             id: hash,
             pubkey: PublicKey(pubkey),
-            created_at,
-            kind,
+            created_at: created_at.value,
+            kind: kind.value,
             content_start: draft.content_start(),
             tags: tags.texts,
             // Shrink the buffer to fit, so that white space and unknown fields cost no memory later.
@@ -91,8 +96,6 @@ impl Event {
         Self::read_canonical(json).ok_or(EventError::NotCanonical)
     }
 
-    /// Reads the fields in their canonical order. The stored bytes may end with an extra field, the audience, which
-    /// names the event's room and is split off first.
     fn read_canonical(stored: Bytes) -> Option<Self> {
         let (json, audience) = audience::split(stored);
         // The offsets into the tags have 32 bits.
@@ -140,9 +143,12 @@ impl<'a> ParsedFields<'a> {
         let mut fields = Self::default();
         let mut unknown_keys = KeySet::default();
 
-        scanner.take(b'{', "an object").map_err(syntax_error("event"))?;
+        scanner.expect(b'{', "an object").map_err(syntax_error("event"))?;
         let mut first = true;
-        while scanner.more(b'}', &mut first).map_err(syntax_error("event"))? {
+        while scanner
+            .has_next_member(b'}', &mut first)
+            .map_err(syntax_error("event"))?
+        {
             let key = scanner.key().map_err(syntax_error("event"))?;
             // Each arm stores the field's value, and yields `false` if the field already had one.
             let is_new_key = match &*key {
@@ -195,7 +201,7 @@ impl<'a> ParsedFields<'a> {
                 }
                 other => {
                     let is_new_key = unknown_keys.insert(other.to_owned());
-                    scanner.skip().map_err(syntax_error("event"))?;
+                    scanner.skip_value().map_err(syntax_error("event"))?;
                     is_new_key
                 }
             };
@@ -205,7 +211,7 @@ impl<'a> ParsedFields<'a> {
             }
         }
 
-        scanner.end().map_err(syntax_error("event"))?;
+        scanner.expect_end().map_err(syntax_error("event"))?;
         Ok(fields)
     }
 }
@@ -231,31 +237,31 @@ fn integer_field<'a, T: std::str::FromStr + PartialOrd>(
     field: &'static str,
     expected: &'static str,
     range: RangeInclusive<T>,
-) -> Result<(&'a str, T), EventError> {
-    let integer = scanner
-        .integer()
-        .ok()
-        .and_then(|text| Some((text, text.parse().ok()?)));
+) -> Result<ParsedInteger<'a, T>, EventError> {
+    let integer = scanner.integer().ok().and_then(|source| {
+        Some(ParsedInteger {
+            source,
+            value: source.parse().ok()?,
+        })
+    });
     integer
-        .filter(|(_, value)| range.contains(value))
+        .filter(|integer| range.contains(&integer.value))
         .ok_or(EventError::Field { field, expected })
 }
 
-/// Reads the list of tags into `TagTexts`: the text of all elements, the end of each element in that text, and the
-/// number of elements up to the end of each tag. It also finds out whether the source text is already canonical.
 fn read_tags<'a>(scanner: &mut Scanner<'a>) -> Result<ParsedTags<'a>, ScanError> {
     let mut text = String::new();
     let mut element_ends = Vec::new();
     let mut tag_ends = Vec::new();
 
-    scanner.take(b'[', "a list of lists of strings")?;
+    scanner.expect(b'[', "a list of lists of strings")?;
     let start = scanner.position() - 1;
     // The length of the list without white space: brackets, commas, quotes and contents.
     let mut compact_len = 2;
-    let mut escaped = false;
+    let mut has_escape = false;
     let mut first_tag = true;
-    while scanner.more(b']', &mut first_tag)? {
-        scanner.take(b'[', "a list of strings")?;
+    while scanner.has_next_member(b']', &mut first_tag)? {
+        scanner.expect(b'[', "a list of strings")?;
         if tag_ends.is_empty() {
             // These sizes suffice for most events, so each buffer is usually allocated once.
             text.reserve(512);
@@ -266,27 +272,27 @@ fn read_tags<'a>(scanner: &mut Scanner<'a>) -> Result<ParsedTags<'a>, ScanError>
         compact_len += 2 + usize::from(!tag_ends.is_empty());
 
         let mut first_element = true;
-        while scanner.more(b']', &mut first_element)? {
+        while scanner.has_next_member(b']', &mut first_element)? {
             let is_first_element = tag_ends.last().copied().unwrap_or(0) as usize == element_ends.len();
             let element = scanner.string()?;
             element.push_to(&mut text);
             element_ends.push(offset(text.len()));
             // Two quotes, and a comma before every element but the first.
             compact_len += 2 + element.raw.len() + usize::from(!is_first_element);
-            escaped |= element.escaped;
+            has_escape |= element.has_escape;
         }
         tag_ends.push(offset(element_ends.len()));
     }
 
-    let source = scanner.since(start);
+    let source = scanner.text_since(start);
     Ok(ParsedTags {
         // Copying is cheaper than shrinking, and lets the allocator reuse the buffers for the next event.
         texts: TagTexts {
             text: text.as_str().into(),
-            elements: element_ends.as_slice().into(),
-            tags: tag_ends.as_slice().into(),
+            element_ends: element_ends.as_slice().into(),
+            tag_ends: tag_ends.as_slice().into(),
         },
-        canonical: Some(source).filter(|source| !escaped && source.len() == compact_len),
+        canonical: Some(source).filter(|source| !has_escape && source.len() == compact_len),
     })
 }
 
@@ -295,19 +301,17 @@ fn offset(offset: usize) -> u32 {
 }
 
 impl TagTexts {
-    /// True if a tag has no element, not even a name.
     fn has_empty_tag(&self) -> bool {
-        self.tags.first() == Some(&0) || self.tags.windows(2).any(|ends| ends[0] == ends[1])
+        self.tag_ends.first() == Some(&0) || self.tag_ends.windows(2).any(|ends| ends[0] == ends[1])
     }
 
-    /// Yields each tag as an iterator over its elements.
     fn iter(&self) -> impl Iterator<Item = impl Iterator<Item = &str>> {
         let bounds = |ends: &[u32], n: usize| {
             let start = n.checked_sub(1).map_or(0, |before| ends[before]);
             start as usize..ends[n] as usize
         };
-        (0..self.tags.len()).map(move |tag| {
-            bounds(&self.tags, tag).map(move |element| &self.text[bounds(&self.elements, element)])
+        (0..self.tag_ends.len()).map(move |tag| {
+            bounds(&self.tag_ends, tag).map(move |element| &self.text[bounds(&self.element_ends, element)])
         })
     }
 }

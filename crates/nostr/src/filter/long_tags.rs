@@ -7,7 +7,7 @@
 //! all of the filter's long names clears the flag with `with_indexed_tags`. A filter that has the flag but no long
 //! condition can never match, because that call leaves it alone.
 
-use super::{Filter, TagCondition};
+use super::{Filter, Quantifier, TagCondition};
 use crate::event::EventFields;
 
 impl TagCondition {
@@ -25,8 +25,7 @@ impl TagCondition {
         first.split('\0').next()
     }
 
-    /// Returns one of the condition's values without the long name in front.
-    pub(crate) fn plain<'v>(&self, value: &'v str) -> &'v str {
+    pub(crate) fn without_long_name<'v>(&self, value: &'v str) -> &'v str {
         value
             .split_once('\0')
             .filter(|_| self.name == Self::LONG)
@@ -53,8 +52,8 @@ impl Filter {
             return self.tag(letter, values);
         }
 
-        self.add_long_tag(
-            false,
+        self.add_long_condition(
+            Quantifier::Any,
             name,
             &values.into_iter().map(Into::into).collect::<Vec<_>>(),
         );
@@ -80,12 +79,10 @@ impl Filter {
             .filter_map(TagCondition::long_name)
     }
 
-    /// Adds a condition that needs all of the values (`&name`) if `needs_all` is set, and otherwise one of them
-    /// (`#name`).
-    ///
-    /// If the condition has no values, or its name contains the separator NUL, nothing can match. All long conditions
-    /// are then removed and only the flag stays, so that no later call can make the filter match.
-    pub(super) fn add_long_tag(&mut self, needs_all: bool, name: &str, values: &[Box<str>]) {
+    /// If the condition has no values, or its name contains the separator NUL, nothing can match.
+    /// All long conditions are then removed and only the flag stays, so that no later call can make
+    /// the filter match.
+    pub(super) fn add_long_condition(&mut self, quantifier: Quantifier, name: &str, values: &[Box<str>]) {
         let can_never_match = self.unindexed_tag && self.long_names().next().is_none();
         self.unindexed_tag = true;
         if can_never_match || values.is_empty() || name.contains('\0') {
@@ -99,12 +96,7 @@ impl Filter {
             .iter()
             .map(|value| TagCondition::long_value(name, value).into())
             .collect();
-        let conditions = if needs_all {
-            &mut self.tags_all
-        } else {
-            &mut self.tags
-        };
-        conditions.push(TagCondition {
+        self.conditions_mut(quantifier).push(TagCondition {
             name: TagCondition::LONG,
             values,
         });

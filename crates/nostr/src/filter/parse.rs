@@ -1,12 +1,8 @@
 //! Parses JSON into a [`Filter`]. Types are strict, and values that no event can have are dropped.
-//!
-//! A tag condition `#x` needs any one of its values, and `&x` needs all of them. A tag name that is not one ASCII
-//! letter is *long*. Long names are encoded in the filter, so their keys are kept in `long_tag_keys` to detect
-//! repeats.
 
 use std::borrow::Cow;
 
-use super::{Filter, FilterError, SortedList, TagCondition};
+use super::{Filter, FilterError, Quantifier, SortedList, TagCondition};
 use crate::{
     event::{EventId, PublicKey, letter},
     hex,
@@ -23,7 +19,7 @@ impl Filter {
     pub fn parse(json: &[u8]) -> Result<Self, FilterError> {
         let mut scanner = Scanner::new(scan::text(json).map_err(syntax_error("filter"))?);
         let filter = Self::read(&mut scanner)?;
-        scanner.end().map_err(syntax_error("filter"))?;
+        scanner.expect_end().map_err(syntax_error("filter"))?;
         Ok(filter)
     }
 
@@ -32,9 +28,14 @@ impl Filter {
         let mut filter = Self::default();
         let mut long_tag_keys = KeySet::default();
 
-        scanner.take(b'{', "an object").map_err(syntax_error("filter"))?;
+        scanner
+            .expect(b'{', "an object")
+            .map_err(syntax_error("filter"))?;
         let mut first = true;
-        while scanner.more(b'}', &mut first).map_err(syntax_error("filter"))? {
+        while scanner
+            .has_next_member(b'}', &mut first)
+            .map_err(syntax_error("filter"))?
+        {
             let key = scanner.key().map_err(syntax_error("filter"))?;
             if !filter.read_member(&key, scanner, &mut long_tag_keys)? {
                 return Err(FilterError::Repeated(scan::cut(&key, 32).to_owned()));
@@ -80,18 +81,23 @@ impl Filter {
             }
             _ => {
                 if let Some((sign @ ("#" | "&"), name)) = key.split_at_checked(1) {
-                    return self.read_tag(key, sign == "&", name, scanner, long_tag_keys);
+                    let quantifier = if sign == "&" {
+                        Quantifier::All
+                    } else {
+                        Quantifier::Any
+                    };
+                    return self.read_tag(key, quantifier, name, scanner, long_tag_keys);
                 }
                 return Err(FilterError::Unknown(scan::cut(key, 32).to_owned()));
             }
         })
     }
 
-    /// Reads the values of `#name`, or of `&name` if `needs_all` is set. Returns `false` if the key has occurred before.
+    /// Reads the values of `#name` or `&name`. Returns `false` if the key has occurred before.
     fn read_tag(
         &mut self,
         key: &str,
-        needs_all: bool,
+        quantifier: Quantifier,
         name: &str,
         scanner: &mut Scanner<'_>,
         long_tag_keys: &mut KeySet,
@@ -106,21 +112,17 @@ impl Filter {
         })?;
 
         let Some(name) = letter(name.as_bytes()) else {
-            self.add_long_tag(needs_all, name, &values);
+            self.add_long_condition(quantifier, name, &values);
             return Ok(long_tag_keys.insert(key.to_owned()));
         };
 
         // Dropping a required value would widen the filter. An empty list matches nothing.
-        let values = if needs_all && has_impossible_value {
+        let values = if quantifier == Quantifier::All && has_impossible_value {
             SortedList::from_iter([])
         } else {
             values
         };
-        let conditions = if needs_all {
-            &mut self.tags_all
-        } else {
-            &mut self.tags
-        };
+        let conditions = self.conditions_mut(quantifier);
         let is_new_key = conditions.iter().all(|condition| condition.name != name);
         conditions.push(TagCondition { name, values });
         Ok(is_new_key)
@@ -150,12 +152,15 @@ fn list<'a, T: Ord>(
     mut read: impl FnMut(&mut Scanner<'a>) -> Result<Option<T>, FilterError>,
 ) -> Result<SortedList<T>, FilterError> {
     scanner
-        .take(b'[', expected)
+        .expect(b'[', expected)
         .map_err(|_| field_error(field, expected))?;
 
     let mut values = Vec::new();
     let mut first = true;
-    while scanner.more(b']', &mut first).map_err(syntax_error(field))? {
+    while scanner
+        .has_next_member(b']', &mut first)
+        .map_err(syntax_error(field))?
+    {
         values.extend(read(scanner)?);
     }
     Ok(SortedList::from_iter(values))

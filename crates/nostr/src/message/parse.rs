@@ -1,7 +1,4 @@
 //! Parses a text frame into a [`ClientMessage`], or into a refusal that names its subject.
-//!
-//! A message is a JSON list whose first member is its type. The *subject* of a refusal is the event or the
-//! subscription that it is about, so that the relay's reply can name that id.
 
 use std::borrow::Cow;
 
@@ -53,7 +50,6 @@ fn malformed(ScanError { at, expected }: ScanError) -> String {
     invalid(format_args!("expected {expected} at byte {at}"))
 }
 
-/// Reads one message. `subject` is the subject of a refusal, as far as it is known.
 struct MessageParser<'a> {
     frame: &'a [u8],
     scanner: Scanner<'a>,
@@ -62,7 +58,7 @@ struct MessageParser<'a> {
 
 impl<'a> MessageParser<'a> {
     fn message(&mut self) -> Result<ClientMessage<'a>> {
-        self.scanner.take(b'[', "a list").map_err(malformed)?;
+        self.scanner.expect(b'[', "a list").map_err(malformed)?;
         if self.scanner.peek() != Some(b'"') {
             return Err(invalid("a message must begin with its type, a string"));
         }
@@ -89,23 +85,23 @@ impl<'a> MessageParser<'a> {
             }
             "CLOSE" => {
                 let id = self.id(|_| Subject::None)?;
-                self.end(ClientMessage::Close(id))
+                self.expect_end(ClientMessage::Close(id))
             }
             "NEG-OPEN" => {
                 let id = self.id(negentropy)?;
                 self.expect_member("a filter")?;
                 let filter = Box::new(self.filter(1)?);
-                let message = self.hex()?;
-                self.end(ClientMessage::NegOpen { id, filter, message })
+                let message = self.hex_string()?;
+                self.expect_end(ClientMessage::NegOpen { id, filter, message })
             }
             "NEG-MSG" => {
                 let id = self.id(negentropy)?;
-                let message = self.hex()?;
-                self.end(ClientMessage::NegMsg { id, message })
+                let message = self.hex_string()?;
+                self.expect_end(ClientMessage::NegMsg { id, message })
             }
             "NEG-CLOSE" => {
                 let id = self.id(negentropy)?;
-                self.end(ClientMessage::NegClose(id))
+                self.expect_end(ClientMessage::NegClose(id))
             }
             other => Err(format!(
                 "unsupported: unknown message type {}",
@@ -134,8 +130,7 @@ impl<'a> MessageParser<'a> {
         Ok(trim(body))
     }
 
-    /// Reads the id of a subscription, or of a set reconciliation (negentropy, NIP-77). `subject` turns the id into the
-    /// subject of later refusals.
+    /// `subject` turns the id into the subject of later refusals.
     fn id(&mut self, subject: impl Fn(&str) -> Subject) -> Result<Cow<'a, str>> {
         self.expect_member("an id")?;
         if self.scanner.peek() != Some(b'"') {
@@ -168,13 +163,13 @@ impl<'a> MessageParser<'a> {
                 )));
             }
             filters.push(self.filter(filters.len() + 1)?);
-            if !self.more()? {
-                return self.scanner.end().map_err(malformed).map(|()| filters);
+            if !self.has_next_member()? {
+                return self.scanner.expect_end().map_err(malformed).map(|()| filters);
             }
         }
     }
 
-    /// Reads one filter. `number` is its position in the message, counted from 1, for the error text.
+    /// `number` counts from 1, for the error text.
     fn filter(&mut self, number: usize) -> Result<Filter> {
         Filter::read(&mut self.scanner).map_err(|error| {
             // An unknown field may be valid in a later version of NIP-01.
@@ -186,8 +181,7 @@ impl<'a> MessageParser<'a> {
         })
     }
 
-    /// Reads the next hexadecimal string.
-    fn hex(&mut self) -> Result<&'a str> {
+    fn hex_string(&mut self) -> Result<&'a str> {
         self.expect_member("a message in hex")?;
         let text = self.scanner.string().map_err(malformed)?.raw;
         if !text.len().is_multiple_of(2) || !hex::is_lowercase(text.as_bytes()) {
@@ -198,25 +192,26 @@ impl<'a> MessageParser<'a> {
 
     /// Moves to the next member, and fails if there is none.
     fn expect_member(&mut self, expected: &str) -> Result<()> {
-        if self.more()? {
+        if self.has_next_member()? {
             Ok(())
         } else {
             Err(invalid(format_args!("{expected} must follow")))
         }
     }
 
-    /// Returns `true` if the message has another member.
-    fn more(&mut self) -> Result<bool> {
-        // `false`: the first member, the type, is already read, so a comma must precede the next one.
-        self.scanner.more(b']', &mut false).map_err(malformed)
+    fn has_next_member(&mut self) -> Result<bool> {
+        // The first member, the type, is already read.
+        let mut is_first_member = false;
+        self.scanner
+            .has_next_member(b']', &mut is_first_member)
+            .map_err(malformed)
     }
 
-    /// Checks that the message ends here.
-    fn end(&mut self, message: ClientMessage<'a>) -> Result<ClientMessage<'a>> {
-        if self.more()? {
+    fn expect_end(&mut self, message: ClientMessage<'a>) -> Result<ClientMessage<'a>> {
+        if self.has_next_member()? {
             return Err(invalid("nothing more may follow"));
         }
-        self.scanner.end().map_err(malformed)?;
+        self.scanner.expect_end().map_err(malformed)?;
         Ok(message)
     }
 }

@@ -1,20 +1,18 @@
-//! Computes one side's answer to a negentropy message (NIP-77), by which two sides compare their sets of events.
+//! Computes one side's reply to a negentropy message.
 //!
-//! A message is a series of ranges of *items*, each of which is an event's time and id. For each range, it has a
-//! *claim*: skip the range, a fingerprint of the sender's items, or their ids. A range whose fingerprints differ is
-//! divided, until it is small enough to list its ids. A range includes its *bound* `lower` and excludes `upper`. Bounds
-//! have the type `Item` too, but need not be items of the set.
+//! A message is a series of ranges, each with a [`RangeContent`]. A range whose fingerprints differ
+//! is divided, until it is small enough to list its ids.
 //!
-//! A `Set` stores its items in *runs* of neighbours. It knows each run's `Sum` (the count and the sum of the ids),
-//! from which fingerprints are made, but may not have loaded the run's items. If an answer touches such a run, the
-//! answer is discarded, and the caller gets `Step::Load`.
+//! A [`Set`] knows each run's [`Sum`], from which fingerprints are made, but may not have loaded
+//! the run's items. If a reply touches such a run, it is discarded, and the caller gets
+//! [`Step::Load`].
 
 use std::collections::HashSet;
 
 use super::{
     Item, MESSAGE_MIN, NegentropyError, Set, Sum,
     set::SetView,
-    wire::{Claim, Reader, VERSION, Writer},
+    wire::{RangeContent, Reader, VERSION, Writer},
 };
 use crate::EventId;
 
@@ -61,15 +59,15 @@ const COMPARE_MAX: u64 = 50_000;
 const RESERVED_BYTES: usize = 1500;
 
 impl Set {
-    /// Creates an initiator's first message, of at most `max` bytes. A `max` below [`MESSAGE_MIN`] is raised to it.
-    pub fn begin(&self, max: usize) -> Step {
-        let mut answer = AnswerBuilder::new(self, Role::Initiator, max);
+    /// Creates an initiator's first message, of at most `max_bytes` bytes. A `max_bytes` below [`MESSAGE_MIN`] is raised to it.
+    pub fn begin(&self, max_bytes: usize) -> Step {
+        let mut answer = AnswerBuilder::new(self, Role::Initiator, max_bytes);
         answer.divide(Item::START, Item::END);
         answer.finish()
     }
 
-    /// Answers a message from the other side, in at most `max` bytes. `role` is this side's role.
-    pub fn answer(&self, role: Role, message: &[u8], max: usize) -> Result<Step, NegentropyError> {
+    /// Answers a message from the other side, in at most `max_bytes` bytes. `role` is this side's role.
+    pub fn answer(&self, role: Role, message: &[u8], max_bytes: usize) -> Result<Step, NegentropyError> {
         let ranges = match message.split_first() {
             Some((&VERSION, ranges)) => ranges,
             // The bytes 0x60 to 0x6F are protocol versions. The responder names its own, and the initiator may
@@ -84,24 +82,24 @@ impl Set {
             _ => return Err(NegentropyError("has no version")),
         };
 
-        let mut answer = AnswerBuilder::new(self, role, max);
+        let mut answer = AnswerBuilder::new(self, role, max_bytes);
         let mut reader = Reader::new(ranges);
         let mut lower = Item::START;
-        while let Some((upper, claim)) = reader.next()? {
+        while let Some((upper, content)) = reader.next()? {
             if answer.is_full() {
                 answer.fingerprint_rest(lower);
                 break;
             }
 
-            match claim {
-                Claim::Skip => {}
-                Claim::Fingerprint(theirs) => {
+            match content {
+                RangeContent::Skip => {}
+                RangeContent::Fingerprint(theirs) => {
                     if answer.sum(lower, upper).fingerprint() != theirs {
                         answer.divide(lower, upper);
                     }
                 }
-                Claim::Ids(theirs) if role == Role::Initiator => answer.compare(lower, upper, theirs),
-                Claim::Ids(_) => {
+                RangeContent::Ids(theirs) if role == Role::Initiator => answer.compare(lower, upper, theirs),
+                RangeContent::Ids(_) => {
                     if let Some(end) = answer.list(lower, upper) {
                         answer.fingerprint_rest(end);
                         break;
@@ -116,12 +114,9 @@ impl Set {
 
 /// Builds an answer, range by range.
 struct AnswerBuilder<'s> {
-    /// Reads the set, and records the runs that were `used` and those that are `missing` because they are not
-    /// loaded.
     view: SetView<'s>,
     role: Role,
-    /// The size limit of the message, in bytes.
-    max: usize,
+    max_bytes: usize,
     /// The message so far. A range for which nothing is written counts as skipped.
     out: Writer,
     have: Vec<EventId>,
@@ -129,11 +124,11 @@ struct AnswerBuilder<'s> {
 }
 
 impl<'s> AnswerBuilder<'s> {
-    fn new(set: &'s Set, role: Role, max: usize) -> Self {
+    fn new(set: &'s Set, role: Role, max_bytes: usize) -> Self {
         Self {
             view: SetView::new(set),
             role,
-            max: max.max(MESSAGE_MIN),
+            max_bytes: max_bytes.max(MESSAGE_MIN),
             out: Writer::new(),
             have: Vec::new(),
             need: Vec::new(),
@@ -142,12 +137,11 @@ impl<'s> AnswerBuilder<'s> {
 
     /// True if the rest of the message must wait for the next round.
     fn is_full(&self) -> bool {
-        self.out.len() + RESERVED_BYTES > self.max || self.view.used.len() >= RUNS_MAX
+        self.out.len() + RESERVED_BYTES > self.max_bytes || self.view.used_runs.len() >= RUNS_MAX
     }
 
-    /// The sum of this side's items in a range. `view.before(bound)` is the sum of all items below a bound.
     fn sum(&mut self, lower: Item, upper: Item) -> Sum {
-        self.view.before(upper) - self.view.before(lower)
+        self.view.sum_before(upper) - self.view.sum_before(lower)
     }
 
     /// Writes one fingerprint for everything from `lower` on, which defers those ranges to the next round.
@@ -160,11 +154,11 @@ impl<'s> AnswerBuilder<'s> {
 
     /// Lists the ids of a range, or the fingerprints of its parts.
     fn divide(&mut self, lower: Item, upper: Item) {
-        let before_lower = self.view.before(lower);
-        let before_upper = self.view.before(upper);
+        let before_lower = self.view.sum_before(lower);
+        let before_upper = self.view.sum_before(upper);
         let count = (before_upper - before_lower).count;
         if count < DIVIDE_MIN {
-            let items = self.view.between(lower, upper, usize::MAX);
+            let items = self.view.items_between(lower, upper, usize::MAX);
             return self.out.ids(lower, upper, items.iter().map(|item| item.id));
         }
 
@@ -174,12 +168,11 @@ impl<'s> AnswerBuilder<'s> {
             // The number of items before the end of this part. It adds `count * part / PARTS`, computed without
             // overflow.
             let rank = before_lower.count + count / PARTS * part + count % PARTS * part / PARTS;
-            // `after` finds the bound that has exactly `rank` items below it. `start_after` rounds up to the start of a
-            // run, which needs no loaded items. Both also return the sum of the items below the bound.
+            // The start of a run needs no loaded items.
             let bound = if count > EVEN_DIVISION_MAX {
-                self.view.start_after(rank)
+                self.view.run_start_from_rank(rank)
             } else {
-                self.view.after(rank)
+                self.view.bound_at_rank(rank)
             };
             // A bound that is not strictly inside the rest of the range is skipped, which joins two parts.
             if let Some((bound, sum)) = bound
@@ -200,13 +193,12 @@ impl<'s> AnswerBuilder<'s> {
     fn list(&mut self, lower: Item, upper: Item) -> Option<Item> {
         // An id takes 32 bytes. Half of the reserve is enough, because only one fingerprint follows a list that is cut
         // short. One extra item is read, to learn whether the list is cut short, and where.
-        let ids_max = (self.max - self.out.len()).saturating_sub(RESERVED_BYTES / 2) / 32;
-        let mut items = self.view.between(lower, upper, ids_max + 1);
+        let ids_max = (self.max_bytes - self.out.len()).saturating_sub(RESERVED_BYTES / 2) / 32;
+        let mut items = self.view.items_between(lower, upper, ids_max + 1);
         let first_omitted = (items.len() > ids_max).then(|| items.pop()).flatten();
-        // `Item::between` makes a bound that separates the last listed item from the first omitted one.
         let end = first_omitted
             .zip(items.last())
-            .map(|(next, last)| Item::between(last, &next));
+            .map(|(next, last)| Item::bound_between(last, &next));
 
         let ids = items.iter().map(|item| item.id);
         self.out.ids(lower, end.unwrap_or(upper), ids);
@@ -219,7 +211,7 @@ impl<'s> AnswerBuilder<'s> {
             return self.divide(lower, upper);
         }
 
-        let ours = self.view.between(lower, upper, usize::MAX);
+        let ours = self.view.items_between(lower, upper, usize::MAX);
         let mut theirs: HashSet<_> = theirs.iter().copied().map(EventId).collect();
         // Removing the shared ids leaves in `theirs` the ids that only the responder has.
         let only_ours = ours.iter().filter(|item| !theirs.remove(&item.id));
@@ -229,8 +221,8 @@ impl<'s> AnswerBuilder<'s> {
 
     /// Returns the answer, or discards it if it has touched runs that are not loaded.
     fn finish(self) -> Step {
-        if !self.view.missing.is_empty() {
-            return Step::Load(self.view.missing);
+        if !self.view.missing_runs.is_empty() {
+            return Step::Load(self.view.missing_runs);
         }
 
         // If every range is skipped, the message has only its version byte, and an initiator has nothing left to ask.

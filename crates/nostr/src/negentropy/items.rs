@@ -1,7 +1,7 @@
 //! The values that negentropy (NIP-77) compares: events in the protocol's order, and sums of their ids.
 //!
-//! Two sides reconcile their events by comparing a fingerprint for each range of items. A fingerprint is the hash
-//! of a `Sum`. Sums can be subtracted, so the sum of a range is the difference of two prefix sums.
+//! A fingerprint is the hash of a [`Sum`]. Sums can be subtracted, so the sum of a range is the
+//! difference of two prefix sums.
 
 use sha2::{Digest, Sha256};
 
@@ -40,7 +40,7 @@ impl Item {
     }
 
     /// Returns the bound with the shortest id prefix that is greater than `before` and not greater than `after`.
-    pub(super) fn between(before: &Self, after: &Self) -> Self {
+    pub(super) fn bound_between(before: &Self, after: &Self) -> Self {
         let mut bound = Self::at(after.time);
         if before.time == after.time {
             let same = before.id.0.iter().zip(&after.id.0).take_while(|(a, b)| a == b);
@@ -88,7 +88,7 @@ impl Sum {
     /// The digest by which both sides compare a range.
     pub(super) fn fingerprint(&self) -> [u8; 16] {
         let mut text = self.total().to_vec();
-        super::wire::write_number(&mut text, self.count);
+        super::wire::write_varint(&mut text, self.count);
         let mut fingerprint = [0; 16];
         fingerprint.copy_from_slice(&Sha256::digest(text)[..16]);
         fingerprint

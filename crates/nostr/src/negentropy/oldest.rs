@@ -1,17 +1,13 @@
 //! Finds the oldest items of a responder's set, in a few small messages.
-//!
-//! In negentropy (NIP-77), the *initiator* (a client) sends fingerprints of ranges of events, ordered by time. If a
-//! fingerprint differs, the *responder* (a relay) answers with the fingerprints of the range's parts, or with its
-//! ids if the range is small.
 
 use super::{
     Item, NegentropyError,
-    wire::{Claim, Reader, VERSION, Writer},
+    wire::{RangeContent, Reader, VERSION, Writer},
 };
 use crate::EventId;
 
 /// A responder that needs more answers than this is considered faulty. Each answer should divide the range by 16.
-const ANSWERS_MAX: u32 = 64;
+const REPLIES_MAX: u32 = 64;
 
 /// An initiator's search for the oldest events of the other side's set. A relay that caps its set keeps the newest
 /// events, so the result tells how far back a reconciliation reaches.
@@ -28,8 +24,7 @@ pub struct Oldest {
     ids: Option<Vec<EventId>>,
     /// The number of ranges that followed the first one in the responder's answers. Each counts as at least one item.
     later_ranges: usize,
-    /// The number of answers so far.
-    answers: u32,
+    replies: u32,
 }
 
 impl Default for Oldest {
@@ -39,7 +34,7 @@ impl Default for Oldest {
             upper: Item::END,
             ids: None,
             later_ranges: 0,
-            answers: 0,
+            replies: 0,
         }
     }
 }
@@ -58,26 +53,26 @@ impl Oldest {
         let Some((&VERSION, ranges)) = answer.split_first() else {
             return Err(NegentropyError("uses an unsupported protocol version"));
         };
-        self.answers += 1;
+        self.replies += 1;
 
         let mut reader = Reader::new(ranges);
         let mut first = None;
-        while let Some((upper, claim)) = reader.next()? {
-            match claim {
-                Claim::Skip => {}
+        while let Some((upper, content)) = reader.next()? {
+            match content {
+                RangeContent::Skip => {}
                 _ if first.is_some() => self.later_ranges += 1,
-                claim => first = Some((upper, claim)),
+                content => first = Some((upper, content)),
             }
         }
 
-        match first.filter(|_| self.answers <= ANSWERS_MAX) {
+        match first.filter(|_| self.replies <= REPLIES_MAX) {
             None => return Err(NegentropyError("does not lead to the oldest events")),
-            Some((upper, Claim::Ids([]))) if upper < Item::END => {
+            Some((upper, RangeContent::Ids([]))) if upper < Item::END => {
                 // The first range is empty, so the oldest items come after it.
                 self.lower = upper;
                 self.upper = Item::END;
             }
-            Some((upper, Claim::Ids(ids))) => {
+            Some((upper, RangeContent::Ids(ids))) => {
                 self.upper = upper;
                 self.ids = Some(ids.iter().copied().map(EventId).collect());
             }
@@ -133,7 +128,7 @@ mod tests {
                 oldest.take(&answer.message.unwrap()).unwrap();
             }
             assert_eq!(
-                (oldest.ids().first(), oldest.answers),
+                (oldest.ids().first(), oldest.replies),
                 ((size > 0).then_some(&item(0).id), messages)
             );
             assert_eq!(oldest.size(), (size < 32).then_some(size as usize));

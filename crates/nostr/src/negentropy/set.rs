@@ -1,17 +1,13 @@
-//! A sorted set of items, divided into *runs* of neighbouring items.
+//! One side of a reconciliation: a sorted set of items, divided into runs.
 //!
-//! This is one side of a negentropy reconciliation (NIP-77), which compares the fingerprints of ranges. An *item* is an
-//! event's time and id. A *bound* is a position between items, and has the type `Item` too. A `Sum` is the count of
-//! some items with the sum of their ids. An *answer* is the next message for the other side. A run is identified by
-//! its index.
+//! A fingerprint needs only the [`Sum`] of a range. The set knows the sum of each run, so it reads
+//! the items of a run only if a range begins or ends inside that run.
 //!
-//! A fingerprint needs only the [`Sum`] of a range. The set knows the sum of each run, so it reads the items of a run
-//! only if a range begins or ends inside that run.
-//!
-//! - Runs are in ascending order, and each ends where the next begins.
+//! - Runs are in ascending order, and each ends where the next begins. A run is identified by its
+//!   index.
 //! - The sum of a run is known whether or not its items are loaded.
-//! - A [`SetView`] treats a run that is not loaded as empty, and records it. The answer is then discarded, and computed
-//!   again once the run is loaded.
+//! - A [`SetView`] treats a run that is not loaded as empty, and records it. The reply is then
+//!   discarded, and computed again once the run is loaded.
 
 use super::{Item, Sum};
 
@@ -23,7 +19,6 @@ pub const RUN: usize = 750;
 #[derive(Debug, Clone)]
 pub struct Set {
     runs: Vec<Run>,
-    /// The sum of all runs.
     total: Sum,
     /// The inclusive lower bound of the items that are reconciled.
     from: Item,
@@ -39,18 +34,16 @@ pub struct Set {
 struct Run {
     /// The inclusive lower bound of the run.
     start: Item,
-    /// The sum of all runs before this one.
-    before: Sum,
+    sum_before: Sum,
     /// `None` while the run is not loaded.
     items: Option<RunItems>,
 }
 
-/// The items of a run.
 #[derive(Debug, Clone)]
 struct RunItems {
     sorted: Box<[Item]>,
     /// Prefix sums: entry `n` is the sum of the first `n * SUM_INTERVAL` items.
-    sums: Box<[Sum]>,
+    prefix_sums: Box<[Sum]>,
 }
 
 /// The number of items between two prefix sums of a run. They are precomputed because a message can ask for
@@ -60,13 +53,13 @@ const SUM_INTERVAL: usize = 16;
 impl RunItems {
     fn new(sorted: Box<[Item]>) -> Self {
         let mut total = Sum::default();
-        let sums = sorted.chunks(SUM_INTERVAL).map(|items| {
-            let before = total;
+        let prefix_sums = sorted.chunks(SUM_INTERVAL).map(|items| {
+            let sum_before = total;
             total = total + sum(items);
-            before
+            sum_before
         });
         Self {
-            sums: sums.collect(),
+            prefix_sums: prefix_sums.collect(),
             sorted,
         }
     }
@@ -74,9 +67,9 @@ impl RunItems {
     /// The sum of the first `count` items.
     fn prefix_sum(&self, count: usize) -> Sum {
         // No prefix sum covers the whole run, so a `count` at its end starts from the last one.
-        let step = (count / SUM_INTERVAL).min(self.sums.len().saturating_sub(1));
-        let before = self.sums.get(step).copied().unwrap_or_default();
-        before + sum(&self.sorted[step * SUM_INTERVAL..count])
+        let step = (count / SUM_INTERVAL).min(self.prefix_sums.len().saturating_sub(1));
+        let sum_before = self.prefix_sums.get(step).copied().unwrap_or_default();
+        sum_before + sum(&self.sorted[step * SUM_INTERVAL..count])
     }
 }
 
@@ -125,7 +118,7 @@ impl Set {
             }
             runs.push(Run {
                 start,
-                before: total,
+                sum_before: total,
                 items: None,
             });
             total = total + sum;
@@ -149,14 +142,14 @@ impl Set {
         added.retain(|item| (Item::START..Item::END).contains(item));
         added.sort_unstable();
 
-        // Each run's `before` grows by the sum of the added items that precede the run.
+        // Each run's `sum_before` grows by the sum of the added items that precede the run.
         let mut rest = &added[..];
         let mut added_before = Sum::default();
         for run in &mut self.runs {
             let (earlier, later) = rest.split_at(rest.partition_point(|item| *item < run.start));
             rest = later;
             added_before = added_before + sum(earlier);
-            run.before = run.before + added_before;
+            run.sum_before = run.sum_before + added_before;
         }
         self.total = self.total + added_before + sum(rest);
         Self { added, ..self }
@@ -193,17 +186,18 @@ impl Set {
     pub fn replace(&mut self, run: usize, items: Vec<Item>) {
         self.load(run, items);
 
-        // `new` and `old` are the sum of all items up to the end of this run. Every later prefix sum moves by their
-        // difference.
-        let Run { before, items, .. } = &self.runs[run];
+        // Every later prefix sum moves by the change of this run's sum.
+        let Run {
+            sum_before, items, ..
+        } = &self.runs[run];
         let run_sum = items.as_ref().map(|items| items.prefix_sum(items.sorted.len()));
-        let new = *before + run_sum.unwrap_or_default();
-        let old = self.runs.get(run + 1).map_or(self.total, |next| next.before);
-        if new != old {
-            let later = self.runs[run + 1..].iter_mut().map(|run| &mut run.before);
+        let new_sum_to_end = *sum_before + run_sum.unwrap_or_default();
+        let old_sum_to_end = self.runs.get(run + 1).map_or(self.total, |next| next.sum_before);
+        if new_sum_to_end != old_sum_to_end {
+            let later = self.runs[run + 1..].iter_mut().map(|run| &mut run.sum_before);
             later
                 .chain([&mut self.total])
-                .for_each(|sum| *sum = *sum - old + new);
+                .for_each(|sum| *sum = *sum - old_sum_to_end + new_sum_to_end);
         }
     }
 
@@ -215,12 +209,11 @@ impl Set {
     /// Returns the set's memory use in bytes, excluding its lists of hidden and added items.
     pub fn memory(&self) -> usize {
         let items = self.runs.iter().filter_map(|run| run.items.as_ref());
-        let items = items.map(|items| size_of_val(&*items.sorted) + size_of_val(&*items.sums));
+        let items = items.map(|items| size_of_val(&*items.sorted) + size_of_val(&*items.prefix_sums));
         size_of_val(&self.runs[..]) + items.sum::<usize>()
     }
 
-    /// Clamps a bound to the range that is reconciled.
-    fn clamp(&self, bound: Item) -> Item {
+    fn clamp_to_range(&self, bound: Item) -> Item {
         bound.max(self.from).min(self.to)
     }
 }
@@ -228,27 +221,24 @@ impl Set {
 /// Reads a set for one answer, and records which runs the answer needs.
 pub(super) struct SetView<'s> {
     set: &'s Set,
-    /// The runs that were needed, loaded or not.
-    pub(super) used: std::collections::BTreeSet<usize>,
-    /// The runs that were needed, but are not loaded.
-    pub(super) missing: Vec<usize>,
+    pub(super) used_runs: std::collections::BTreeSet<usize>,
+    pub(super) missing_runs: Vec<usize>,
 }
 
 impl<'s> SetView<'s> {
     pub(super) fn new(set: &'s Set) -> Self {
         Self {
             set,
-            used: std::collections::BTreeSet::new(),
-            missing: Vec::new(),
+            used_runs: std::collections::BTreeSet::new(),
+            missing_runs: Vec::new(),
         }
     }
 
-    /// The items of a run. A run that is not loaded appears empty and is recorded as missing, so the answer is
-    /// computed again after loading it.
+    /// A run that is not loaded appears empty, and is recorded as missing.
     fn items(&mut self, run: usize) -> &'s [Item] {
         let items = self.set.runs[run].items.as_ref();
-        if self.used.insert(run) && items.is_none() {
-            self.missing.push(run);
+        if self.used_runs.insert(run) && items.is_none() {
+            self.missing_runs.push(run);
         }
         items.map_or_default(|items| &*items.sorted)
     }
@@ -267,29 +257,29 @@ impl<'s> SetView<'s> {
             .checked_sub(1)
     }
 
-    /// The sum of the items before a bound.
-    pub(super) fn before(&mut self, bound: Item) -> Sum {
-        let bound = self.set.clamp(bound);
+    pub(super) fn sum_before(&mut self, bound: Item) -> Sum {
+        let bound = self.set.clamp_to_range(bound);
         if bound == Item::END {
             return self.set.total;
         }
         let Some(run) = self.run_of(bound) else {
             return Sum::default();
         };
-        let Run { start, before, .. } = self.set.runs[run];
+        let Run {
+            start, sum_before, ..
+        } = self.set.runs[run];
         if start == bound {
-            return before;
+            return sum_before;
         }
 
         let items = self.items(run);
         let end = items.partition_point(|item| *item < bound);
-        before + self.prefix_sum(run, end)
+        sum_before + self.prefix_sum(run, end)
     }
 
-    /// Returns up to `limit` items between two bounds.
-    pub(super) fn between(&mut self, lower: Item, upper: Item, limit: usize) -> Vec<Item> {
-        let lower = self.set.clamp(lower);
-        let upper = self.set.clamp(upper);
+    pub(super) fn items_between(&mut self, lower: Item, upper: Item, limit: usize) -> Vec<Item> {
+        let lower = self.set.clamp_to_range(lower);
+        let upper = self.set.clamp_to_range(upper);
 
         let mut found = Vec::new();
         let first_run = self.run_of(lower).unwrap_or(0);
@@ -315,34 +305,36 @@ impl<'s> SetView<'s> {
     /// The number of items in a run, whether or not it is loaded.
     fn count(&self, run: usize) -> usize {
         let runs = &self.set.runs;
-        let end = runs.get(run + 1).map_or(self.set.total, |next| next.before);
-        usize::try_from((end - runs[run].before).count).unwrap_or(usize::MAX)
+        let end = runs.get(run + 1).map_or(self.set.total, |next| next.sum_before);
+        usize::try_from((end - runs[run].sum_before).count).unwrap_or(usize::MAX)
     }
 
     /// Finds the first run with at least `count` items before it. Returns its start, and the sum of those items.
-    pub(super) fn start_after(&self, count: u64) -> Option<(Item, Sum)> {
-        let run = self.set.runs.partition_point(|run| run.before.count < count);
-        self.set.runs.get(run).map(|run| (run.start, run.before))
+    pub(super) fn run_start_from_rank(&self, count: u64) -> Option<(Item, Sum)> {
+        let run = self.set.runs.partition_point(|run| run.sum_before.count < count);
+        self.set.runs.get(run).map(|run| (run.start, run.sum_before))
     }
 
     /// The bound after the first `count` items, and their sum.
     ///
     /// Returns `None` if the set has too few items, or if the run with that bound must be loaded first.
-    pub(super) fn after(&mut self, count: u64) -> Option<(Item, Sum)> {
+    pub(super) fn bound_at_rank(&mut self, count: u64) -> Option<(Item, Sum)> {
         let run = self
             .set
             .runs
-            .partition_point(|run| run.before.count <= count)
+            .partition_point(|run| run.sum_before.count <= count)
             .checked_sub(1)?;
-        let Run { start, before, .. } = self.set.runs[run];
+        let Run {
+            start, sum_before, ..
+        } = self.set.runs[run];
         let items = self.items(run);
 
-        let count_in_run = usize::try_from(count - before.count).ok()?;
+        let count_in_run = usize::try_from(count - sum_before.count).ok()?;
         let Some(last) = count_in_run.checked_sub(1) else {
-            return Some((start, before));
+            return Some((start, sum_before));
         };
-        let bound = Item::between(items.get(last)?, items.get(count_in_run)?);
-        Some((bound, before + self.prefix_sum(run, count_in_run)))
+        let bound = Item::bound_between(items.get(last)?, items.get(count_in_run)?);
+        Some((bound, sum_before + self.prefix_sum(run, count_in_run)))
     }
 }
 

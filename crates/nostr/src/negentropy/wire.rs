@@ -1,9 +1,5 @@
 //! The wire format of a message: a version byte, then ranges in ascending order. A range states only its upper
 //! bound, and begins where the previous range ends.
-//!
-//! This is the format of negentropy (NIP-77), by which two sides compare their sets of events. A *bound* is an
-//! `Item`: a time and an id prefix. After its bound, a range has a *mode* and that mode's data, which together form
-//! a `Claim`.
 
 use super::{Item, NegentropyError};
 use crate::EventId;
@@ -13,7 +9,7 @@ pub(super) const VERSION: u8 = 0x61;
 
 /// What a message says about a range.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Claim<'m> {
+pub(super) enum RangeContent<'m> {
     /// The range needs no further comparison.
     Skip,
     /// The fingerprint of the sender's items.
@@ -44,8 +40,8 @@ impl<'m> Reader<'m> {
         }
     }
 
-    /// The next range's upper bound and claim; `None` at the end.
-    pub(super) fn next(&mut self) -> Result<Option<(Item, Claim<'m>)>, NegentropyError> {
+    /// The next range's upper bound and content; `None` at the end.
+    pub(super) fn next(&mut self) -> Result<Option<(Item, RangeContent<'m>)>, NegentropyError> {
         if self.rest.is_empty() {
             return Ok(None);
         }
@@ -56,22 +52,22 @@ impl<'m> Reader<'m> {
         }
         self.end = upper;
 
-        let claim = match self.varint()? {
-            SKIP => Claim::Skip,
+        let content = match self.varint()? {
+            SKIP => RangeContent::Skip,
             FINGERPRINT => {
                 let (fingerprint, rest) = self.rest.split_first_chunk().ok_or(TRUNCATED)?;
                 self.rest = rest;
-                Claim::Fingerprint(*fingerprint)
+                RangeContent::Fingerprint(*fingerprint)
             }
             IDS => {
                 let length = usize::try_from(self.varint()?)
                     .ok()
                     .and_then(|count| count.checked_mul(32));
-                Claim::Ids(self.take(length.ok_or(TRUNCATED)?)?.as_chunks().0)
+                RangeContent::Ids(self.take(length.ok_or(TRUNCATED)?)?.as_chunks().0)
             }
             _ => return Err(NegentropyError("has a range with an unknown mode")),
         };
-        Ok(Some((upper, claim)))
+        Ok(Some((upper, content)))
     }
 
     /// Reads a bound: a time and a prefix of an id. The time is encoded as one plus its distance from the previous
@@ -118,7 +114,7 @@ impl<'m> Reader<'m> {
 }
 
 /// Writes a varint: groups of seven bits, the most significant first.
-pub(super) fn write_number(out: &mut Vec<u8>, number: u64) {
+pub(super) fn write_varint(out: &mut Vec<u8>, number: u64) {
     let groups = (64 - number.leading_zeros()).div_ceil(7).max(1);
     for group in (0..groups).rev() {
         let bits = u8::try_from(number >> (group * 7) & 0x7F).expect("seven bits");
@@ -156,7 +152,7 @@ impl Writer {
 
     pub(super) fn ids(&mut self, lower: Item, upper: Item, ids: impl ExactSizeIterator<Item = EventId>) {
         self.range(lower, upper, IDS);
-        write_number(&mut self.out, ids.len() as u64);
+        write_varint(&mut self.out, ids.len() as u64);
         for id in ids {
             self.out.extend(id.0);
         }
@@ -166,10 +162,10 @@ impl Writer {
     fn range(&mut self, lower: Item, upper: Item, mode: u64) {
         if self.end < lower {
             self.bound(lower);
-            write_number(&mut self.out, SKIP);
+            write_varint(&mut self.out, SKIP);
         }
         self.bound(upper);
-        write_number(&mut self.out, mode);
+        write_varint(&mut self.out, mode);
     }
 
     /// Writes a bound: one plus its distance in time from the previous bound (0 for infinity), and then its id
@@ -177,7 +173,7 @@ impl Writer {
     fn bound(&mut self, bound: Item) {
         let delta = bound.time.abs_diff(self.end.time);
         let time = if bound.time == i64::MAX { 0 } else { delta + 1 };
-        write_number(&mut self.out, time);
+        write_varint(&mut self.out, time);
 
         // The id's trailing zeros are omitted, because the reader pads the prefix with zeros.
         let prefix_len = bound
@@ -186,7 +182,7 @@ impl Writer {
             .iter()
             .rposition(|byte| *byte != 0)
             .map_or(0, |last| last + 1);
-        write_number(&mut self.out, prefix_len as u64);
+        write_varint(&mut self.out, prefix_len as u64);
         self.out.extend(&bound.id.0[..prefix_len]);
         self.end = bound;
     }

@@ -144,9 +144,14 @@ fn check_event(input: &[u8]) -> Result<(), String> {
     })
 }
 
-/// All the fields that the matcher can see.
 #[derive(PartialEq)]
-struct MatchedFields(EventId, PublicKey, i64, u16, Vec<(char, String)>);
+struct MatchedFields {
+    id: EventId,
+    pubkey: PublicKey,
+    created_at: i64,
+    kind: u16,
+    tags: Vec<(char, String)>,
+}
 
 fn matched_fields(event: &impl EventFields) -> MatchedFields {
     let mut tags = Vec::new();
@@ -154,7 +159,13 @@ fn matched_fields(event: &impl EventFields) -> MatchedFields {
         tags.push((name, value.to_owned()));
         false
     });
-    MatchedFields(event.id(), event.pubkey(), event.created_at(), event.kind(), tags)
+    MatchedFields {
+        id: event.id(),
+        pubkey: event.pubkey(),
+        created_at: event.created_at(),
+        kind: event.kind(),
+        tags,
+    }
 }
 
 fn check_filter(input: &[u8], events: &[Event]) -> Result<(), String> {
@@ -241,7 +252,7 @@ fn check_json(json: &str) -> Result<(), String> {
 /// True if the scanner accepts the text as one JSON value.
 pub fn is_json(text: &str) -> bool {
     let mut scanner = Scanner::new(text);
-    scanner.skip().and_then(|()| scanner.end()).is_ok()
+    scanner.skip_value().and_then(|()| scanner.expect_end()).is_ok()
 }
 
 #[cfg(test)]
