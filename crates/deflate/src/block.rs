@@ -5,22 +5,20 @@
 //!
 //! A *repeat* is what RFC 1951 calls a length and distance pair, and a *literal* is a byte that is written as it is.
 //!
-//! The input is a list of `Token`s from the search in `context.rs`. A *table* gives each symbol a Huffman code, and
-//! includes the block header that describes those codes. A symbol's *weight* is its expected frequency. Lengths and
-//! distances are written as a *class*, which has a code, and *extra bits*, which select a value within the class.
+//! The input is a list of [`Token`]s from the search in `context.rs`. A symbol's *weight* is its
+//! expected frequency. Lengths and distances are written as a *class*, which has a code, and *extra
+//! bits*, which select a value within the class.
 
 use std::{ops::RangeInclusive, sync::LazyLock};
 
-/// The longest repeat.
 pub(crate) const REPEAT_MAX: usize = 258;
 
 /// The number of symbols: the bytes, the end of the block, and the lengths of repeats.
 const SYMBOLS: usize = 286;
 
-/// The symbol that ends a block.
-const END: usize = 256;
+const END_OF_BLOCK: usize = 256;
 
-/// The longest code in bits, so that four codes fit into the 56 bits of one `BitWriter::put`.
+/// In bits, so that four codes fit into the 56 bits of one `BitWriter::put`.
 const CODE_MAX: u8 = 14;
 
 /// The code length of each distance class, the same in all tables. Long distances get the short codes, because most
@@ -38,7 +36,7 @@ const HEADER_ORDER: [usize; 19] = [16, 17, 18, 0, 8, 7, 9, 6, 10, 5, 11, 4, 12, 
 /// The first four rows go from almost pure hexadecimal to mostly lower-case text. The fifth suits mixed case, as in
 /// base64. The last three allow a growing share of bytes outside ASCII. Only the last table has a code for every byte,
 /// so it can write any message.
-const MIXES: [[u32; 4]; 8] = [
+const BYTE_MIXES: [[u32; 4]; 8] = [
     [4000, 8, 8, 0],
     [1500, 60, 8, 0],
     [600, 120, 12, 0],
@@ -76,7 +74,7 @@ pub(crate) fn write(message: &[u8], tokens: &[Token], own_table_from: usize, out
         counts[token.symbol().0] += 1;
     }
 
-    let own = Table::new(&counts);
+    let own = HuffmanTable::new(&counts);
     let best = prepared
         .tables
         .iter()
@@ -98,19 +96,19 @@ impl Token {
     /// The symbol after the literals, and its extra bits.
     fn symbol(self) -> (usize, Code) {
         match self.length {
-            0 => (END, Code::NONE),
+            0 => (END_OF_BLOCK, Code::NONE),
             REPEAT_MAX => (SYMBOLS - 1, Code::NONE),
             length => {
                 // Lengths begin at 3, and have four classes for each power of two.
-                let (class, extra) = class_of(length - 3, 2);
-                (END + 1 + class, extra)
+                let (class, extra) = class_and_extra_bits(length - 3, 2);
+                (END_OF_BLOCK + 1 + class, extra)
             }
         }
     }
 }
 
 /// Splits a length or a distance into its class and its extra bits. Each power of two has `1 << precision` classes.
-fn class_of(value: usize, precision: u32) -> (usize, Code) {
+fn class_and_extra_bits(value: usize, precision: u32) -> (usize, Code) {
     let extra = (value | 1).ilog2().saturating_sub(precision);
     let class = ((extra as usize) << precision) + (value >> extra);
     (class, Code::new(value & ((1 << extra) - 1), extra))
@@ -147,34 +145,32 @@ struct BitWriter<'o> {
     /// The output, which must be eight bytes longer than what will be written.
     out: &'o mut [u8],
     written: usize,
-    /// The bits that do not fill a byte yet.
-    rest: Code,
+    partial_byte: Code,
 }
 
 impl BitWriter<'_> {
     /// Writes at most 56 bits.
     fn put(&mut self, code: Code) {
-        let Code { bits, length } = self.rest.then(code);
+        let Code { bits, length } = self.partial_byte.then(code);
         // Writing all eight bytes and keeping some needs no branch.
         self.out[self.written..][..8].copy_from_slice(&bits.to_le_bytes());
         self.written += length as usize / 8;
-        self.rest = Code {
+        self.partial_byte = Code {
             bits: bits >> (length & !7),
             length: length & 7,
         };
     }
 }
 
-/// The codes of a block, and the header that describes them.
-struct Table {
+/// The Huffman code of each symbol, and the block header that describes those codes.
+struct HuffmanTable {
     codes: [Code; SYMBOLS],
-    /// The whole bytes of the header.
+    /// The header's whole bytes.
     header: Vec<u8>,
-    /// The header's last bits, which do not fill a byte.
-    header_rest: Code,
+    header_partial_byte: Code,
 }
 
-impl Table {
+impl HuffmanTable {
     /// Builds the codes for the symbols' weights, and the block's header.
     fn new(weights: &[u32; SYMBOLS]) -> Self {
         let lengths = code_lengths(weights, CODE_MAX);
@@ -182,16 +178,17 @@ impl Table {
             .iter()
             .rposition(|length| *length > 0)
             .map_or(0, |last| last + 1);
-        let runs = runs(&[&lengths[..listed], &DISTANCE_LENGTHS].concat());
+        let encoded_lengths = run_length_encode(&[&lengths[..listed], &DISTANCE_LENGTHS].concat());
 
-        // The header lists the lengths of the codes, as runs that have Huffman codes of their own.
+        // The header lists the lengths of the codes in run-length encoding, with Huffman codes of
+        // its own.
         let mut counts = [0; HEADER_ORDER.len()];
-        for (symbol, _) in &runs {
+        for (symbol, _) in &encoded_lengths {
             counts[*symbol] += 1;
         }
-        // `own` has the codes of the header's symbols. Their lengths must fit into three bits.
-        let own = codes(&code_lengths(&counts, 7));
-        let own_listed = HEADER_ORDER
+        // The lengths of those codes must fit into three bits.
+        let header_codes = codes(&code_lengths(&counts, 7));
+        let header_codes_listed = HEADER_ORDER
             .iter()
             .rposition(|symbol| counts[*symbol] > 0)
             .map_or(4, |last| last + 1);
@@ -203,23 +200,23 @@ impl Table {
         let mut writer = BitWriter {
             out: &mut header,
             written: 0,
-            rest: Code::new(0b100, 3),
+            partial_byte: Code::new(0b100, 3),
         };
 
         // HLIT, HDIST and HCLEN: the number of code lengths in each of the three lists, less its minimum.
         writer.put(Code::new(listed - 257, 5));
         writer.put(Code::new(DISTANCE_LENGTHS.len() - 1, 5));
-        writer.put(Code::new(own_listed - 4, 4));
-        for symbol in &HEADER_ORDER[..own_listed] {
-            writer.put(Code::new(own[*symbol].length as usize, 3));
+        writer.put(Code::new(header_codes_listed - 4, 4));
+        for symbol in &HEADER_ORDER[..header_codes_listed] {
+            writer.put(Code::new(header_codes[*symbol].length as usize, 3));
         }
-        for (symbol, extra) in runs {
-            writer.put(own[symbol].then(extra));
+        for (symbol, extra) in encoded_lengths {
+            writer.put(header_codes[symbol].then(extra));
         }
 
         Self {
             codes: codes(&lengths),
-            header_rest: writer.rest,
+            header_partial_byte: writer.partial_byte,
             header: writer.out[..writer.written].to_vec(),
         }
     }
@@ -259,7 +256,7 @@ impl Table {
         let mut writer = BitWriter {
             out,
             written,
-            rest: self.header_rest,
+            partial_byte: self.header_partial_byte,
         };
 
         let of_all = |bytes: &[u8]| {
@@ -277,7 +274,7 @@ impl Table {
             let mut code = self.codes[symbol].then(extra);
             if token.length > 0 {
                 // Distances begin at 1, and have two classes for each power of two.
-                let (class, extra) = class_of(token.distance - 1, 1);
+                let (class, extra) = class_and_extra_bits(token.distance - 1, 1);
                 code = code.then(distances[class]).then(extra);
             }
             writer.put(code);
@@ -290,16 +287,16 @@ impl Table {
     }
 }
 
-/// The prepared tables, one for each of [`MIXES`].
+/// The prepared tables, one for each of [`BYTE_MIXES`].
 struct PreparedTables {
-    tables: [Table; MIXES.len()],
+    tables: [HuffmanTable; BYTE_MIXES.len()],
     /// The cost of each symbol in each table, so that one pass finds the size in all.
-    costs: [[u16; MIXES.len()]; SYMBOLS],
+    costs: [[u16; BYTE_MIXES.len()]; SYMBOLS],
     distances: [Code; DISTANCE_LENGTHS.len()],
 }
 
 static PREPARED: LazyLock<PreparedTables> = LazyLock::new(|| {
-    let tables = MIXES.map(|mix| Table::new(&weights(mix)));
+    let tables = BYTE_MIXES.map(|mix| HuffmanTable::new(&weights(mix)));
     PreparedTables {
         costs: std::array::from_fn(|symbol| tables.each_ref().map(|table| table.cost(symbol))),
         tables,
@@ -309,7 +306,7 @@ static PREPARED: LazyLock<PreparedTables> = LazyLock::new(|| {
 
 impl PreparedTables {
     /// Returns the table that makes a message shortest.
-    fn best(&self, message: &[u8], tokens: &[Token]) -> &Table {
+    fn best(&self, message: &[u8], tokens: &[Token]) -> &HuffmanTable {
         let mut sizes = self
             .tables
             .each_ref()
@@ -330,15 +327,15 @@ impl PreparedTables {
     }
 }
 
-/// Expands a row of [`MIXES`] into a weight for each symbol. Neighbours have the same weight, which keeps the header short.
-fn weights([hex, lower, upper, beyond]: [u32; 4]) -> [u32; SYMBOLS] {
+/// Expands a row of [`BYTE_MIXES`] into a weight for each symbol. Neighbours have the same weight, which keeps the header short.
+fn weights([hex, lower, upper, non_ascii]: [u32; 4]) -> [u32; SYMBOLS] {
     let mut weights = [0; SYMBOLS];
     let text = lower.max(40);
     let mut set = |symbols: RangeInclusive<usize>, weight: u32| weights[symbols].fill(weight);
     // Later ranges override earlier ones. In order: control characters, printable ASCII, space to `"`, `,` to `/`,
     // digits, `A` to `Z`, `a` to `f`, `g` to `z`, UTF-8 continuation bytes, UTF-8 lead bytes, and the end and length
-    // symbols. Only the last row of `MIXES` has `beyond > 15`.
-    set(0x00..=0x7F, u32::from(beyond > 15));
+    // symbols. Only the last row of `BYTE_MIXES` has `non_ascii > 15`.
+    set(0x00..=0x7F, u32::from(non_ascii > 15));
     set(0x20..=0x7E, 6);
     set(0x20..=0x22, text);
     set(0x2C..=0x2F, text / 2);
@@ -346,9 +343,9 @@ fn weights([hex, lower, upper, beyond]: [u32; 4]) -> [u32; SYMBOLS] {
     set(0x41..=0x5A, upper);
     set(0x61..=0x66, hex + lower);
     set(0x67..=0x7A, lower);
-    set(0x80..=0xBF, beyond);
-    set(0xC0..=0xFF, beyond / 4);
-    set(END..=SYMBOLS - 1, text / 2);
+    set(0x80..=0xBF, non_ascii);
+    set(0xC0..=0xFF, non_ascii / 4);
+    set(END_OF_BLOCK..=SYMBOLS - 1, text / 2);
     weights
 }
 
@@ -438,24 +435,24 @@ fn codes<const N: usize>(lengths: &[u8; N]) -> [Code; N] {
     })
 }
 
-/// Encodes the lengths of codes as runs, for the header. Returns each symbol with its extra bits.
-fn runs(lengths: &[u8]) -> Vec<(usize, Code)> {
-    let mut runs = Vec::with_capacity(128);
-    for run in lengths.chunk_by(|one, next| one == next) {
-        let length = usize::from(run[0]);
+/// Returns each symbol with its extra bits.
+fn run_length_encode(lengths: &[u8]) -> Vec<(usize, Code)> {
+    let mut symbols = Vec::with_capacity(128);
+    for equal_lengths in lengths.chunk_by(|one, next| one == next) {
+        let length = usize::from(equal_lengths[0]);
         let mut listed = 0;
-        while listed < run.len() {
+        while listed < equal_lengths.len() {
             // Symbol 18 stands for 11 to 138 zeros, 17 for 3 to 10 zeros, and 16 for 3 to 6 repeats of the previous
             // length.
-            let (count, symbol, extra) = match run.len() - listed {
+            let (count, symbol, extra) = match equal_lengths.len() - listed {
                 left @ 11.. if length == 0 => (left.min(138), 18, Code::new(left.min(138) - 11, 7)),
                 left @ 3.. if length == 0 => (left, 17, Code::new(left - 3, 3)),
                 left @ 3.. if listed > 0 => (left.min(6), 16, Code::new(left.min(6) - 3, 2)),
                 _ => (1, length, Code::NONE),
             };
-            runs.push((symbol, extra));
+            symbols.push((symbol, extra));
             listed += count;
         }
     }
-    runs
+    symbols
 }

@@ -25,8 +25,7 @@ pub const WINDOW_MAX: usize = 1 << 15;
 /// digits as literals.
 const REPEAT_MIN: usize = 5;
 
-/// The size of the hash table.
-const SLOTS: usize = 1 << 13;
+const HASH_SLOTS: usize = 1 << 13;
 
 /// The search lists the places to probe for this many bytes at a time, so that each offset fits into a `u8`.
 const STRETCH: usize = 256;
@@ -68,28 +67,37 @@ impl Manner {
 pub struct Context {
     /// The latest uncompressed messages, one after the other. The current message is at the end.
     history: Vec<u8>,
-    /// The position of the first byte of `history`. Stale entries of the hash table point before it, and need no
-    /// clearing.
-    forgotten: u32,
+    /// Stale entries of the hash table point before this position, and need no clearing.
+    history_start: u32,
     /// For each hash of [`REPEAT_MIN`] bytes, the last two positions that had it.
-    positions: Box<[[u32; 2]; SLOTS]>,
-    /// The fixed parts of the private events in `history`, each with its position and its length.
-    parts: VecDeque<(u32, usize)>,
-    /// The tokens of the current message.
+    positions: Box<[[u32; 2]; HASH_SLOTS]>,
+    /// The fixed parts of the private events in `history`.
+    fixed_parts: VecDeque<FixedPart>,
     tokens: Vec<Token>,
-    /// The index up to which `tokens` cover the current message.
-    parsed: usize,
+    tokenized_up_to: usize,
+}
+
+struct FixedPart {
+    position: u32,
+    length: usize,
+}
+
+/// The lowest indexes at which a repeat and its earlier copy may begin.
+#[derive(Clone, Copy)]
+struct SearchBounds {
+    repeat_floor: usize,
+    copy_floor: usize,
 }
 
 impl Default for Context {
     fn default() -> Self {
         Self {
             history: Vec::new(),
-            forgotten: 0,
-            positions: vec![[0; 2]; SLOTS].try_into().expect("the length is right"),
-            parts: VecDeque::new(),
+            history_start: 0,
+            positions: vec![[0; 2]; HASH_SLOTS].try_into().expect("the length is right"),
+            fixed_parts: VecDeque::new(),
             tokens: Vec::new(),
-            parsed: 0,
+            tokenized_up_to: 0,
         }
     }
 }
@@ -108,23 +116,22 @@ impl Context {
             self.history.extend_from_slice(piece);
         }
         let end = self.history.len();
-        self.parsed = start;
+        self.tokenized_up_to = start;
 
-        match Layout::of(pieces[1], start + pieces[0].len()) {
+        match EventLayout::of(pieces[1], start + pieces[0].len()) {
             // A private event takes only its fixed parts from earlier messages.
             Some(event) if manner.is_private => {
-                // The indexes at which the values of `pubkey` and `created_at` begin.
-                let key = event.author + BEFORE_AUTHOR.len();
-                let time = event.time + BEFORE_TIME.len();
-                self.repeat_whole(start..event.id, manner);
+                let pubkey_value = event.author + BEFORE_AUTHOR.len();
+                let time_value = event.time + BEFORE_TIME.len();
+                self.repeat_fixed_part(start..event.id, manner);
                 // Try the author's key together with the field names around it, and otherwise those two names alone.
-                if !self.repeat_whole(event.author..time, manner) {
-                    self.repeat_whole(event.author..key, manner);
-                    self.repeat_whole(event.time..time, manner);
+                if !self.repeat_fixed_part(event.author..time_value, manner) {
+                    self.repeat_fixed_part(event.author..pubkey_value, manner);
+                    self.repeat_fixed_part(event.time..time_value, manner);
                 }
                 // The time, tags and content are compared only with themselves.
-                self.find_repeats(time..event.signature, time, manner);
-                self.repeat_whole(event.signature..event.signature + BEFORE_SIGNATURE.len(), manner);
+                self.find_repeats(time_value..event.signature, time_value, manner);
+                self.repeat_fixed_part(event.signature..event.signature + BEFORE_SIGNATURE.len(), manner);
             }
             // A public event may repeat all of the history. Its signature is random, so it is not searched.
             Some(event) => self.find_repeats(start..event.signature + BEFORE_SIGNATURE.len(), 0, manner),
@@ -150,63 +157,71 @@ impl Context {
     /// Forgets all but the last bytes of the history.
     fn keep_last(&mut self, bytes: usize) {
         let dropped = self.history.len() - bytes;
-        self.forgotten = self.position(dropped);
+        self.history_start = self.position(dropped);
         self.history.drain(..dropped);
 
-        // A dropped position is before `forgotten`, so its difference wraps around to a large number.
-        let forgotten = self.forgotten;
+        // A dropped position is before `history_start`, so its difference wraps around to a large
+        // number.
+        let history_start = self.history_start;
         let kept = self.history.len();
-        self.parts
-            .retain(|(position, _)| (position.wrapping_sub(forgotten) as usize) < kept);
+        self.fixed_parts
+            .retain(|part| (part.position.wrapping_sub(history_start) as usize) < kept);
     }
 
-    /// Converts an index to a position.
     #[expect(clippy::cast_possible_truncation, reason = "positions wrap around")]
     fn position(&self, index: usize) -> u32 {
-        self.forgotten.wrapping_add(index as u32)
+        self.history_start.wrapping_add(index as u32)
     }
 
     /// Adds a token with the literals up to `at`, and a repeat there.
     fn push(&mut self, at: usize, length: usize, distance: usize) {
         self.tokens.push(Token {
-            literals: at - self.parsed,
+            literals: at - self.tokenized_up_to,
             length,
             distance,
         });
-        self.parsed = at + length;
+        self.tokenized_up_to = at + length;
     }
 
     /// Adds a token for a fixed part if an earlier private event within the window has the same one, and returns
     /// whether it did. In both cases it remembers the part for later events.
-    fn repeat_whole(&mut self, part: Range<usize>, manner: Manner) -> bool {
+    fn repeat_fixed_part(&mut self, part: Range<usize>, manner: Manner) -> bool {
         let here = self.position(part.start);
         let text = &self.history[part.clone()];
         let distances = self
-            .parts
+            .fixed_parts
             .iter()
             .rev()
-            .filter(|(_, length)| *length == text.len());
+            .filter(|earlier| earlier.length == text.len());
         let found = distances
-            .map(|(position, _)| here.wrapping_sub(*position) as usize)
+            .map(|earlier| here.wrapping_sub(earlier.position) as usize)
             .take_while(|distance| *distance <= manner.window)
             .find(|distance| self.history[part.start - distance..].starts_with(text))
             .filter(|_| text.len() <= REPEAT_MAX);
 
-        self.parts.push_back((here, part.len()));
+        self.fixed_parts.push_back(FixedPart {
+            position: here,
+            length: part.len(),
+        });
         if let Some(distance) = found {
             self.push(part.start, part.len(), distance);
         }
         found.is_some()
     }
 
-    /// Adds tokens for the repeats in a range of indexes. Their earlier copies begin at the index `earliest` or later.
-    fn find_repeats(&mut self, range: Range<usize>, earliest: usize, manner: Manner) {
+    /// Adds tokens for the repeats in a range of indexes. Their earlier copies begin at
+    /// `copy_floor` or later.
+    fn find_repeats(&mut self, range: Range<usize>, copy_floor: usize, manner: Manner) {
         // Move the history out, so that `probe` can borrow `self` mutably while it reads the text.
         let history = std::mem::take(&mut self.history);
         let text = &history[..range.end];
         // A probe reads eight bytes.
         let end = range.end.saturating_sub(7);
 
+        let bounds = SearchBounds {
+            repeat_floor: range.start,
+            copy_floor,
+        };
         let mut starts = [0; STRETCH];
         for first in (range.start..end).step_by(STRETCH) {
             // Each pair of neighbouring bytes decides whether to probe at its second byte.
@@ -221,32 +236,34 @@ impl Context {
                 .map(|start| first + 1 + usize::from(*start))
             {
                 if at < end {
-                    self.probe(text, at, [earliest, range.start], manner.window);
+                    self.probe(text, at, bounds, manner.window);
                 }
             }
         }
         self.history = history;
     }
 
-    /// Enters the index `at` into the hash table, and adds a token if it is inside a repeat. The repeat begins at
-    /// `first` or later, and its earlier copy at `earliest` or later.
+    /// Enters the index `at` into the hash table, and adds a token if it is inside a repeat.
     #[inline]
-    fn probe(&mut self, text: &[u8], mut at: usize, [earliest, first]: [usize; 2], window: usize) {
+    fn probe(&mut self, text: &[u8], mut at: usize, bounds: SearchBounds, window: usize) {
+        let SearchBounds {
+            repeat_floor,
+            copy_floor,
+        } = bounds;
         let here = self.position(at);
         let word = word_at(text, at);
         let slot = &mut self.positions[slot_of(word)];
         let before = *slot;
         *slot = [here, before[0]];
         // An earlier repeat covers this place already.
-        if at < self.parsed {
+        if at < self.tokenized_up_to {
             return;
         }
 
         // Compare eight bytes with both candidates. This avoids branches, whose mispredictions would take most of the
         // time.
-        let reach = window.min(at - earliest);
-        // Each candidate becomes its number of matching bytes and its distance. One that is out of reach matches 0
-        // bytes.
+        let reach = window.min(at - copy_floor);
+        // A candidate that is out of reach matches 0 bytes.
         let [near, far] = before.map(|position| {
             let back = here.wrapping_sub(position) as usize;
             let back = select_unpredictable(back <= reach, back, 0);
@@ -269,8 +286,8 @@ impl Context {
             }
         }
 
-        // Extend the repeat backwards, but not into the previous token, and within the bounds `first` and `earliest`.
-        let least = self.parsed.max(first).max(earliest + distance);
+        // Extend the repeat backwards, but not into the previous token, and within the bounds.
+        let least = self.tokenized_up_to.max(repeat_floor).max(copy_floor + distance);
         while at > least && length < REPEAT_MAX && text[at - 1] == text[at - 1 - distance] {
             at -= 1;
             length += 1;
@@ -280,7 +297,7 @@ impl Context {
 }
 
 /// The indexes of an event's fixed parts in the history.
-struct Layout {
+struct EventLayout {
     /// The start of the id's digits.
     id: usize,
     /// The starts of [`BEFORE_AUTHOR`], [`BEFORE_TIME`] and [`BEFORE_SIGNATURE`].
@@ -289,7 +306,7 @@ struct Layout {
     signature: usize,
 }
 
-impl Layout {
+impl EventLayout {
     /// Returns `None` unless `json` is the canonical JSON of an event. `start` is its index in the history.
     fn of(json: &[u8], start: usize) -> Option<Self> {
         // The id and the key have 64 hexadecimal digits. The signature has 128, and is the last field.
@@ -327,7 +344,7 @@ fn word_at(text: &[u8], at: usize) -> u64 {
 fn slot_of(word: u64) -> usize {
     let hash = (word << (64 - 8 * REPEAT_MIN)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     // Scale the top 16 bits down to the range `0..SLOTS`.
-    (hash >> 48) as usize / ((1 << 16) / SLOTS)
+    (hash >> 48) as usize / ((1 << 16) / HASH_SLOTS)
 }
 
 /// Writes to `found` the offset of each pair of neighbouring bytes that passes `test`, and returns their number. To
@@ -359,7 +376,6 @@ const ENDS_WORD: [bool; 256] = {
     table
 };
 
-/// The hexadecimal digits. A thorough search probes everywhere except between two of them.
 const IS_HEX: [bool; 256] = {
     let mut table = [false; 256];
     let mut byte = 0_u8;

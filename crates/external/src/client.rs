@@ -82,15 +82,13 @@ impl HttpClient {
             .headers_mut()
             .insert(USER_AGENT, HeaderValue::from_static(AGENT));
         let length = request.body().remaining();
-        // `sent` resolves with `Ok` when the last chunk of the body is taken, and with `Err` if the body is dropped
-        // first.
-        let mut sent = request.body_mut().on_sent();
+        let mut body_sent = request.body_mut().on_sent();
         let mut pending = self.pool.request(request);
 
         // The transport limits the time for connecting and writing. The wait for the response begins after that.
         let (response, is_sent) = tokio::select! {
-            response = &mut pending => (response, sent.try_recv().is_ok()),
-            signal = &mut sent => {
+            response = &mut pending => (response, body_sent.try_recv().is_ok()),
+            signal = &mut body_sent => {
                 let response = timeout(self.policy.response_timeout(length), pending).await;
                 (response.map_err(|_| HttpError::Stalled)?, signal.is_ok())
             }

@@ -162,7 +162,7 @@ impl Connector {
             } else {
                 ""
             };
-            return call(tcp, address).await.map_err(|why| why + hint);
+            return connect_with(tcp, address).await.map_err(|why| why + hint);
         };
 
         let through = proxy.uri().clone();
@@ -171,21 +171,21 @@ impl Connector {
             if let Some(login) = proxy.basic_auth() {
                 tunnel = tunnel.with_auth(login.clone());
             }
-            call(tunnel, address).await
+            connect_with(tunnel, address).await
         } else {
             // The proxy resolves the name, so no DNS query reveals it.
             let mut socks = SocksV5::new(through, tcp).local_dns(false);
             if let Some((user, password)) = proxy.raw_auth() {
                 socks = socks.with_auth(user.to_owned(), password.to_owned());
             }
-            call(socks, address).await
+            connect_with(socks, address).await
         };
         opened.map_err(|why| format!("the proxy {} gave no connection: {why}", proxy.uri()))
     }
 }
 
-/// Connects with one of hyper's connectors. The error is the innermost cause.
-async fn call<S>(mut connector: S, address: Uri) -> Result<TcpStream, String>
+/// The error is the innermost cause.
+async fn connect_with<S>(mut connector: S, address: Uri) -> Result<TcpStream, String>
 where
     S: Service<Uri, Response = TokioIo<TcpStream>, Error: Error + 'static>,
 {

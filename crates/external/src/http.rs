@@ -25,8 +25,6 @@ pub async fn send(
     body_limit: Option<usize>,
 ) -> Result<Response<Bytes>, SendError> {
     let request = addressed(request.map(|body| Full::new(Bytes::from(body))))?;
-    // `EarlyResponseStream` lets hyper read a response even if the server has closed the connection before the whole
-    // request was written.
     let (mut sender, driver) = handshake(TokioIo::new(EarlyResponseStream(connection.stream))).await?;
     let mut response = pin!(async {
         let (head, body) = sender.send_request(request).await?.into_parts();

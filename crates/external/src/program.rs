@@ -16,15 +16,14 @@ use tokio::{
     time::timeout,
 };
 
-use crate::system::{DRAIN, ProcessTree, Signal};
+use crate::system::{DRAIN_TIMEOUT, ProcessTree, Signal};
 
 /// The exit code with which a job's command fails the job without a retry: `EX_DATAERR` of `sysexits.h`.
 pub const EXIT_FAIL: i32 = 65;
 /// The exit code with which a job's command asks to run again later: `EX_TEMPFAIL` of `sysexits.h`.
 pub const EXIT_SNOOZE: i32 = 75;
 
-/// The bytes that are kept from the end of standard error.
-const ERROR_BYTES: usize = 2000;
+const STDERR_TAIL_BYTES: usize = 2000;
 
 /// The programs that this process runs.
 static RUNNING: Mutex<Vec<Arc<ProcessTree>>> = Mutex::new(Vec::new());
@@ -82,8 +81,8 @@ impl Program {
     pub fn start(command: &mut Command, scope: Scope) -> io::Result<Self> {
         // Held across the start, so that `kill_all` misses no program.
         let mut running = RUNNING.lock();
-        // The second argument gives the program a process group of its own.
-        let (child, tree) = ProcessTree::spawn(command, scope != Scope::Foreground)?;
+        let own_group = scope != Scope::Foreground;
+        let (child, tree) = ProcessTree::spawn(command, own_group)?;
         let tree = Arc::new(tree);
         running.push(Arc::clone(&tree));
         Ok(Self {
@@ -163,8 +162,7 @@ impl Program {
         let reading = read(self.child.stdout.take(), exchange.output_limit, &mut output);
         let tailing = tail(self.child.stderr.take(), exchange.echo_errors, &mut errors);
 
-        // The pipes are served while the program runs, or a full pipe would block it. After its exit, they get only
-        // the time `DRAIN` to deliver the rest.
+        // The pipes are served while the program runs, or a full pipe would block it.
         let (status, stopped) = {
             let mut pipes = pin!(async { tokio::join!(reading, tailing, feeding).0 });
             let mut exit = pin!(async {
@@ -181,14 +179,18 @@ impl Program {
                 }
                 exit = &mut exit => {
                     // A detached child can keep the pipes open forever.
-                    timeout(DRAIN, pipes).await.unwrap_or(Ok(()))?;
+                    timeout(DRAIN_TIMEOUT, pipes).await.unwrap_or(Ok(()))?;
                     exit
                 }
             }
         };
 
         // A full buffer means that the beginning was probably cut off.
-        let mark = if errors.len() == ERROR_BYTES { "…" } else { "" };
+        let mark = if errors.len() == STDERR_TAIL_BYTES {
+            "…"
+        } else {
+            ""
+        };
         let errors = String::from_utf8_lossy(&errors);
         // The cut may have split a character.
         let errors = errors.trim_start_matches(char::REPLACEMENT_CHARACTER).trim();
@@ -231,7 +233,7 @@ async fn read(pipe: Option<ChildStdout>, limit: u64, output: &mut Vec<u8>) -> io
     Ok(())
 }
 
-/// Reads standard error, and keeps its last [`ERROR_BYTES`].
+/// Reads standard error, and keeps its last [`STDERR_TAIL_BYTES`].
 async fn tail(pipe: Option<ChildStderr>, echo: bool, tail: &mut Vec<u8>) {
     let Some(mut pipe) = pipe else { return };
     let mut chunk = vec![0; 8192];
@@ -240,6 +242,6 @@ async fn tail(pipe: Option<ChildStderr>, echo: bool, tail: &mut Vec<u8>) {
             let _closed = io::stderr().write_all(&chunk[..length]);
         }
         tail.extend_from_slice(&chunk[..length]);
-        tail.drain(..tail.len().saturating_sub(ERROR_BYTES));
+        tail.drain(..tail.len().saturating_sub(STDERR_TAIL_BYTES));
     }
 }

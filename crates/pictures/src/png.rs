@@ -44,7 +44,6 @@ pub(crate) fn strip(picture: &Bytes, output: &mut Vec<u8>) -> Result<(), Error> 
         let start = picture.len() - rest.len();
         let chunk = PngChunk::from_bytes(&mut rest).map_err(|_| Error::Malformed)?;
         let kind = chunk.kind();
-        // Copy the chunk if it is allowed.
         match allowed_size(kind) {
             Some(size) if chunk.contents().len() > size => return Err(Error::Malformed),
             Some(_) => output.extend_from_slice(&picture[start..start + chunk.len()]),

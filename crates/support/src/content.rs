@@ -10,10 +10,10 @@ use liblzma::{
 };
 
 /// The number of bytes that tell the formats apart. A tar archive's signature ends there.
-const HEAD: usize = 262;
+const SIGNATURE_BYTES: usize = 262;
 const BUFFER: usize = 1 << 16;
-/// The most memory that an xz file may demand. `xz -9` needs half of it, and zstd has the same limit.
-const WINDOW_MAX: u64 = 128 << 20;
+/// `xz -9` needs half of this, and zstd has the same limit.
+const XZ_MEMORY_MAX: u64 = 128 << 20;
 
 /// The format of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,7 +78,7 @@ impl Format {
             }
             // A tar header is padded with zero bytes, which text that happens to have `ustar` at this offset
             // lacks.
-            _ if head.get(257..HEAD) == Some(b"ustar") && head.contains(&0) => Self::Tar,
+            _ if head.get(257..SIGNATURE_BYTES) == Some(b"ustar") && head.contains(&0) => Self::Tar,
             _ => Self::Text,
         }
     }
@@ -88,9 +88,9 @@ impl Format {
 pub fn recognise<R: Read>(input: R) -> io::Result<(Format, impl Read + use<R>)> {
     let mut input = BufReader::with_capacity(BUFFER, input);
     let mut head = Vec::new();
-    while head.len() < HEAD && !head.contains(&b'\n') {
+    while head.len() < SIGNATURE_BYTES && !head.contains(&b'\n') {
         let available = input.fill_buf()?;
-        let length = available.len().min(HEAD - head.len());
+        let length = available.len().min(SIGNATURE_BYTES - head.len());
         if length == 0 {
             break;
         }
@@ -108,7 +108,7 @@ impl Compression {
             Self::Zstd => Decoder::Zstd(zstd::Decoder::new(input)?),
             Self::Xz => Decoder::Xz(XzDecoder::new_stream(
                 input,
-                Stream::new_stream_decoder(WINDOW_MAX, CONCATENATED)?,
+                Stream::new_stream_decoder(XZ_MEMORY_MAX, CONCATENATED)?,
             )),
             Self::Bzip2 => Decoder::Bzip2(MultiBzDecoder::new(input)),
         })

@@ -16,8 +16,7 @@ use crate::{
     whole::WholeFile,
 };
 
-/// The extensions of formats that Esker does not write.
-const UNWRITTEN: &[&str] = &[
+const UNSUPPORTED_EXTENSIONS: &[&str] = &[
     "7z", "br", "csv", "db", "lz", "lz4", "lzma", "parquet", "rar", "sql", "sqlite", "sqlite3", "tar",
     "tbz2", "tgz", "tsv", "txz", "xls", "xlsx", "xml", "yaml", "yml", "z", "zip",
 ];
@@ -51,7 +50,7 @@ pub fn format_of_name(path: &Path) -> io::Result<(Option<Compression>, String)> 
     let extension = extensions
         .nth(usize::from(compression.is_some()))
         .unwrap_or_default();
-    if UNWRITTEN.contains(&extension) {
+    if UNSUPPORTED_EXTENSIONS.contains(&extension) {
         return Err(io::Error::other(format!(
             "Esker does not write .{extension} files; end the name with .jsonl, and add .gz, .zst, .xz or .bz2 to compress it"
         )));
@@ -72,18 +71,19 @@ pub fn is_existing_file(path: &Path) -> bool {
 /// Returns `true` if a file is a SQLite database, its write-ahead log, or its shared-memory file. Call this
 /// before the process opens a store: closing a descriptor of the file would drop SQLite's locks.
 pub fn is_database(path: &Path) -> io::Result<bool> {
-    const DATABASE: &[u8] = b"SQLite format 3\0";
-    // The first bytes of a write-ahead log's magic number.
-    const LOG: &[u8] = &[0x37, 0x7f, 0x06];
+    const DATABASE_MAGIC: &[u8] = b"SQLite format 3\0";
+    const WAL_MAGIC_PREFIX: &[u8] = &[0x37, 0x7f, 0x06];
     if !is_existing_file(path) {
         return Ok(false);
     }
 
-    let mut head = Vec::with_capacity(DATABASE.len());
+    let mut head = Vec::with_capacity(DATABASE_MAGIC.len());
     File::open(path)?
-        .take(DATABASE.len() as u64)
+        .take(DATABASE_MAGIC.len() as u64)
         .read_to_end(&mut head)?;
-    Ok(head == DATABASE || head.starts_with(LOG) || path.as_os_str().as_encoded_bytes().ends_with(b"-shm"))
+    Ok(head == DATABASE_MAGIC
+        || head.starts_with(WAL_MAGIC_PREFIX)
+        || path.as_os_str().as_encoded_bytes().ends_with(b"-shm"))
 }
 
 /// Opens a file to read its text. `wrap` gets the reader of the bytes before they are decompressed.
@@ -121,11 +121,10 @@ pub enum Output {
     Unfinished(Box<Output>, WholeFile),
 }
 
-/// The size of the write buffer: 256 KiB.
-const BUFFER: usize = 1 << 18;
+const BUFFER_BYTES: usize = 1 << 18;
 
 fn buffered<W: Write>(writer: W) -> BufWriter<W> {
-    BufWriter::with_capacity(BUFFER, writer)
+    BufWriter::with_capacity(BUFFER_BYTES, writer)
 }
 
 impl Output {

@@ -22,8 +22,7 @@ use super::HttpError;
 pub struct RequestBody {
     chunks: BoxStream<'static, io::Result<Bytes>>,
     remaining: u64,
-    /// The sender for `on_sent`.
-    sent: Option<oneshot::Sender<()>>,
+    on_sent_signal: Option<oneshot::Sender<()>>,
 }
 
 impl RequestBody {
@@ -32,7 +31,7 @@ impl RequestBody {
         Self {
             chunks,
             remaining: length,
-            sent: None,
+            on_sent_signal: None,
         }
     }
 
@@ -44,7 +43,7 @@ impl RequestBody {
     /// unread, and the receiver then gets an error.
     pub(super) fn on_sent(&mut self) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
-        self.sent = Some(sender);
+        self.on_sent_signal = Some(sender);
         receiver
     }
 }
@@ -68,9 +67,9 @@ impl Body for RequestBody {
             self.remaining = self.remaining.saturating_sub(chunk.len() as u64);
         }
         if self.remaining == 0
-            && let Some(sent) = self.sent.take()
+            && let Some(on_sent_signal) = self.on_sent_signal.take()
         {
-            let _abandoned = sent.send(());
+            let _abandoned = on_sent_signal.send(());
         }
         Poll::Ready(next.map(|chunk| chunk.map(Frame::data)))
     }

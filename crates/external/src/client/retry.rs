@@ -86,8 +86,9 @@ pub fn is_transient(status: StatusCode) -> bool {
 
 /// The pause that a response asks for with `Retry-After`.
 pub fn requested_pause(headers: &HeaderMap) -> Option<Duration> {
-    // `i64::MAX` leaves the pause uncapped. `Retries::wait` gives up if the pause exceeds its budget.
-    let seconds = retry_after(headers, Clock::system().now(), i64::MAX)?;
+    // `Retries::wait` gives up if the pause exceeds its budget.
+    let uncapped = i64::MAX;
+    let seconds = retry_after(headers, Clock::system().now(), uncapped)?;
     Some(Duration::from_secs(seconds.unsigned_abs()))
 }
 

@@ -50,8 +50,6 @@ impl Service<Uri> for Transport {
                 .await
                 .map_err(|_| HttpError::Stalled)?
                 .map_err(HttpError::Connect)?;
-            // `EarlyResponseStream` lets hyper read a response even if the server has closed the connection before the
-            // whole request was written.
             let mut writer = TimeoutWriter::new(EarlyResponseStream(connection.stream));
             writer.set_timeout(Some(stall_timeout));
             let stream: Box<dyn Stream> = Box::new(Box::pin(writer));

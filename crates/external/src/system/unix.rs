@@ -18,7 +18,7 @@ use tokio::process::{Child, Command};
 use super::Signal;
 
 /// The wait for the pipes of a program that has exited. All its output is in them by then.
-pub(crate) const DRAIN: Duration = Duration::from_millis(100);
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A command line for the system's shell.
 pub fn shell(line: &str) -> Command {

@@ -9,7 +9,7 @@ use win32job::{ExtendedLimitInfo, Job};
 use super::Signal;
 
 /// The wait for the pipes of a program that has exited. Other threads read them, and may be behind.
-pub(crate) const DRAIN: Duration = Duration::from_secs(5);
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps the console's Ctrl-C from a process.
 const CREATE_NEW_PROCESS_GROUP: u32 = 0x200;
