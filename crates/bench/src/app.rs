@@ -1,8 +1,7 @@
 //! `esker bench app`: users open an app again and again, while notes are written.
 //!
-//! A *first screen* is the set of requests that a Nostr app sends when it opens (`screen.rs`). Each relay is measured
-//! twice: with one connection, and with `--users` connections. The users' filters are made from the *corpus*, the
-//! events that the relay already has.
+//! Each relay is measured twice: with one connection, and with `--users` connections. Each loads
+//! first screens (`screen.rs`), with filters that are made from the corpus.
 
 mod screen;
 
@@ -28,7 +27,7 @@ use crate::{
     Program,
     client::{Reply, Socket},
     corpus::{self, Source},
-    holdings::CorpusSummary,
+    corpus_summary::CorpusSummary,
     measure::{self, Latencies},
     random::Random,
     relay::{Relay, Target, Usage},
@@ -90,6 +89,12 @@ struct ScreenTotals {
     bytes: u64,
 }
 
+/// In microseconds. `None` if it is unknown.
+struct CpuTimes {
+    relay: Option<u64>,
+    client: Option<u64>,
+}
+
 /// The connection settings of a simulated user.
 #[derive(Clone)]
 struct ConnectionSettings {
@@ -122,18 +127,14 @@ impl ConnectionSettings {
 
 /// The state that all measurements of one relay share.
 struct AppBench {
-    /// How each simulated user connects.
-    visit: ConnectionSettings,
+    connection: ConnectionSettings,
     pid: Option<u32>,
-    /// The duration of each measurement.
-    time: Duration,
+    measurement_time: Duration,
     users: Arc<[User]>,
     /// The number of the next screen, which also selects its user.
-    next: Arc<AtomicUsize>,
-    /// The number of authors of new notes.
-    writers: u64,
-    /// The notes that the relay has accepted.
-    written: AtomicU64,
+    next_screen: Arc<AtomicUsize>,
+    note_authors: u64,
+    accepted_notes: AtomicU64,
 }
 
 /// The settings of a community whose only member is the first author of new notes.
@@ -152,21 +153,22 @@ fn community() -> Vec<String> {
     recipe.map(str::to_owned).into()
 }
 
-/// Runs the command.
 pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<()> {
-    let time = Duration::try_from_secs_f64(args.seconds)
+    let measurement_time = Duration::try_from_secs_f64(args.seconds)
         .ok()
-        .filter(|time| !time.is_zero());
-    let time = time.context("`--seconds` must be a time greater than 0")?;
+        .filter(|measurement_time| !measurement_time.is_zero());
+    let measurement_time = measurement_time.context("`--seconds` must be a time greater than 0")?;
     for pid in args.pid.into_iter().chain(args.peer_pid) {
         Usage::of(pid).with_context(|| format!("there is no process {pid} in /proc"))?;
     }
 
     let (corpus, _folder) = corpus::provide(program, &args.source)?;
-    let holdings = CorpusSummary::read(&corpus)?;
-    // A fixed, arbitrary seed gives every run the same users.
+    let corpus_summary = CorpusSummary::read(&corpus)?;
+    // A fixed, arbitrary seed always gives the same users.
     let mut random = Random::at(3, 3);
-    let users: Arc<[User]> = (0..USERS).map(|_| User::new(&holdings, &mut random)).collect();
+    let users: Arc<[User]> = (0..USERS)
+        .map(|_| User::new(&corpus_summary, &mut random))
+        .collect();
 
     let settings = if args.community { community() } else { Vec::new() };
     let relay = Relay::start(program, &args.target, &settings, Some(&corpus)).await?;
@@ -179,24 +181,24 @@ pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<
     let mut headings = vec![String::new()];
     let peer = args.peer.clone().map(|url| (url, args.peer_pid));
     for ((url, pid), whose) in [own].into_iter().chain(peer).zip(["", "peer: "]) {
-        let run = AppBench {
-            visit: ConnectionSettings {
+        let bench = AppBench {
+            connection: ConnectionSettings {
                 url: url.into(),
                 is_browser: args.browser,
                 authenticates: args.auth || args.community,
             },
-            writers: if args.community { 1 } else { 1_000 },
+            note_authors: if args.community { 1 } else { 1_000 },
             pid,
-            time,
+            measurement_time,
             users: Arc::clone(&users),
-            next: Arc::default(),
-            written: AtomicU64::new(0),
+            next_screen: Arc::default(),
+            accepted_notes: AtomicU64::new(0),
         };
 
-        // `write` publishes notes during both measurements, and returns only if it fails.
+        // Publishing notes ends only if it fails.
         columns.extend(tokio::select! {
-            measured = async { anyhow::Ok([run.measure(1).await?, run.measure(args.users).await?]) } => measured?,
-            Err(error) = run.write(args.notes) => return Err(error),
+            measured = async { anyhow::Ok([bench.measure(1).await?, bench.measure(args.users).await?]) } => measured?,
+            Err(error) = bench.publish_notes(args.notes) => return Err(error),
         });
         headings.extend([format!("{whose}1 user"), format!("{} at once", args.users)]);
     }
@@ -234,9 +236,13 @@ pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<
 }
 
 impl AppBench {
-    /// The CPU time so far of the relay and of this process, in microseconds.
-    fn cpu(&self) -> [Option<u64>; 2] {
-        [self.pid, Some(process::id())].map(|pid| Some(Usage::of(pid?)?.cpu_us))
+    /// The CPU time so far.
+    fn cpu(&self) -> CpuTimes {
+        let cpu_us = |pid| Some(Usage::of(pid)?.cpu_us);
+        CpuTimes {
+            relay: self.pid.and_then(cpu_us),
+            client: cpu_us(process::id()),
+        }
     }
 
     /// Opens first screens on some connections, and returns the figures.
@@ -244,38 +250,40 @@ impl AppBench {
         // `None` stands for a browser, which opens a new connection for each screen.
         let mut sockets = Vec::new();
         for _ in 0..connections {
-            sockets.push(if self.visit.is_browser {
+            sockets.push(if self.connection.is_browser {
                 None
             } else {
-                Some(self.visit.connect().await?)
+                Some(self.connection.connect().await?)
             });
         }
 
         // A browser's user must not have asked before, so each of the two measurements has half of the users.
-        let end = if self.visit.is_browser {
-            self.next.load(Ordering::Relaxed) + USERS / 2
+        let end = if self.connection.is_browser {
+            self.next_screen.load(Ordering::Relaxed) + USERS / 2
         } else {
             usize::MAX
         };
 
         let began = Instant::now();
-        let cpu = self.cpu();
-        let written = self.written.load(Ordering::Relaxed);
+        let cpu_before = self.cpu();
+        let accepted_notes = self.accepted_notes.load(Ordering::Relaxed);
         let mut tasks = JoinSet::new();
         for mut kept in sockets {
             let users = Arc::clone(&self.users);
-            let next = Arc::clone(&self.next);
-            let time = self.time;
-            let visit = self.visit.clone();
+            let next_screen = Arc::clone(&self.next_screen);
+            let measurement_time = self.measurement_time;
+            let connection = self.connection.clone();
             tasks.spawn(async move {
                 let mut tally = ScreenTotals::default();
                 // Open at least one screen, and stop when the time is over or the unused users run out.
-                while tally.screens == 0 || began.elapsed() < time && next.load(Ordering::Relaxed) < end {
-                    let number = next.fetch_add(1, Ordering::Relaxed);
+                while tally.screens == 0
+                    || began.elapsed() < measurement_time && next_screen.load(Ordering::Relaxed) < end
+                {
+                    let number = next_screen.fetch_add(1, Ordering::Relaxed);
                     let opened = Instant::now();
                     let socket = match &mut kept {
                         Some(socket) => socket,
-                        None => &mut visit.connect().await?,
+                        None => &mut connection.connect().await?,
                     };
                     tally.events += users[number % USERS].open_app(socket, number).await?;
                     tally.latencies.push(opened.elapsed());
@@ -300,13 +308,9 @@ impl AppBench {
         );
 
         let took = began.elapsed();
-        let now = self.cpu();
-        // The CPU milliseconds per screen of the relay (0) or of this process (1).
-        let spent = |who: usize| {
-            Some(measure::per(
-                now[who]?.saturating_sub(cpu[who]?),
-                all.screens * 1_000,
-            ))
+        let cpu_after = self.cpu();
+        let ms_per_screen = |before: Option<u64>, after: Option<u64>| {
+            Some(measure::per(after?.saturating_sub(before?), all.screens * 1_000))
         };
         Ok(json!({
             "screens_per_second": measure::rate(all.screens, took),
@@ -314,24 +318,24 @@ impl AppBench {
             "p99_ms": all.latencies.percentile(99.0),
             "events": measure::per(all.events, all.screens),
             "bytes": all.bytes / all.screens,
-            "relay_cpu_ms": spent(0),
-            "client_cpu_ms": spent(1),
-            "notes_per_second": measure::rate(self.written.load(Ordering::Relaxed) - written, took),
+            "relay_cpu_ms": ms_per_screen(cpu_before.relay, cpu_after.relay),
+            "client_cpu_ms": ms_per_screen(cpu_before.client, cpu_after.client),
+            "notes_per_second": measure::rate(self.accepted_notes.load(Ordering::Relaxed) - accepted_notes, took),
         }))
     }
 
     /// Publishes notes at a steady rate, whether or not the relay has answered the earlier ones.
-    async fn write(&self, per_second: u16) -> anyhow::Result<Infallible> {
+    async fn publish_notes(&self, per_second: u16) -> anyhow::Result<Infallible> {
         let Some(pause) = Duration::from_secs(1).checked_div(per_second.into()) else {
             return std::future::pending().await;
         };
 
-        let mut socket = Socket::connect(&self.visit.url).await?;
+        let mut socket = Socket::connect(&self.connection.url).await?;
         let mut ticks = tokio::time::interval(pause);
         loop {
             tokio::select! {
                 _ = ticks.tick() => {
-                    let author = Keys::from_seed(FIRST_WRITER_SEED + fastrand::u64(..self.writers));
+                    let author = Keys::from_seed(FIRST_WRITER_SEED + fastrand::u64(..self.note_authors));
                     let text = fastrand::u64(..);
                     let note = author.sign::<&str>(1, Clock::system().now(), &[], &format!("note {text}"));
                     socket.send(&[b"[\"EVENT\",", note.json(), b"]"]).await?;
@@ -343,7 +347,7 @@ impl AppBench {
                         "the relay answered a note with {}; `--notes 0` writes none",
                         String::from_utf8_lossy(message)
                     );
-                    self.written.fetch_add(1, Ordering::Relaxed);
+                    self.accepted_notes.fetch_add(1, Ordering::Relaxed);
                 }
             }
         }

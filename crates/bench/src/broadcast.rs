@@ -51,7 +51,6 @@ struct Deliveries {
 /// The time limit for all deliveries.
 const TIMEOUT: Duration = Duration::from_mins(5);
 
-/// Runs the command.
 pub(crate) async fn run(program: &dyn Program, args: BroadcastArgs) -> anyhow::Result<()> {
     ensure!(
         args.connections > 0 && args.messages > 0,

@@ -1,6 +1,8 @@
 //! A WebSocket client with little overhead, as it shares the machine with the measured relay. It speaks plain `ws://`,
 //! masks with zeros, and reads uncompressed frames in place.
 
+mod reply;
+
 use std::{io, time::Duration};
 
 use anyhow::{Context as _, bail, ensure};
@@ -14,19 +16,19 @@ use tokio::{
     net::TcpStream,
 };
 
+pub(crate) use self::reply::{Reply, after, event_key, key};
 use crate::zlib::Zlib;
 
 /// One connection.
 pub(crate) struct Socket {
     stream: TcpStream,
-    /// The encoded frames that wait for the next flush.
-    outgoing: Vec<u8>,
-    /// The received bytes. Those before `read` are parsed already.
+    queued_frames: Vec<u8>,
+    /// The received bytes. Those before `next_frame_at` are parsed already.
     incoming: Vec<u8>,
-    /// The start of the next frame in `incoming`.
-    read: usize,
-    /// The payload of a message that cannot be read in place, because it was compressed or has several frames.
-    partial: Vec<u8>,
+    next_frame_at: usize,
+    /// The payload of a message that cannot be read in place, because it was compressed or has
+    /// several frames.
+    assembled: Vec<u8>,
     /// The relay's latest `AUTH`.
     pub(crate) challenge: Vec<u8>,
     /// The bytes that the relay has sent.
@@ -38,17 +40,18 @@ pub(crate) struct Socket {
 /// The first byte of a message in one frame.
 pub(crate) const MESSAGE_FRAME: u8 = FIN | TEXT;
 /// The first byte of a compressed message in one frame (RFC 7692).
-pub(crate) const COMPRESSED_FRAME: u8 = FIN | 0x40 | TEXT;
+pub(crate) const COMPRESSED_FRAME: u8 = FIN | COMPRESSED | TEXT;
 /// The bit that marks the last frame of a message.
 const FIN: u8 = 0x80;
+/// The bit RSV1.
+const COMPRESSED: u8 = 0x40;
 // The opcodes of frames (RFC 6455, section 5.2).
+const CONTINUATION: u8 = 0x0;
 const TEXT: u8 = 0x1;
 const CLOSE: u8 = 0x8;
 const PING: u8 = 0x9;
 const PONG: u8 = 0xA;
-/// The size of one read, in bytes.
 const READ_BYTES: usize = 1 << 16;
-/// The largest accepted message, in bytes.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
 /// The time limit for an answer of a relay.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_mins(1);
@@ -111,7 +114,7 @@ impl Socket {
                 "{url}: the response to the handshake is too long"
             );
             ensure!(
-                in_time(url, stream.read_buf(&mut incoming)).await? > 0,
+                with_timeout(url, stream.read_buf(&mut incoming)).await? > 0,
                 "{url}: the connection was closed during the handshake"
             );
         };
@@ -122,12 +125,12 @@ impl Socket {
 
         let socket = Self {
             stream,
-            outgoing: Vec::new(),
+            queued_frames: Vec::new(),
             received: incoming.len() as u64,
             zlib: None,
             incoming,
-            read: end,
-            partial: Vec::new(),
+            next_frame_at: end,
+            assembled: Vec::new(),
             challenge: Vec::new(),
         };
         Ok((socket, response))
@@ -142,18 +145,18 @@ impl Socket {
     pub(crate) fn queue(&mut self, parts: &[&[u8]]) {
         match &mut self.zlib {
             Some(zlib) => write_frame(
-                &mut self.outgoing,
+                &mut self.queued_frames,
                 COMPRESSED_FRAME,
                 &[&zlib.deflate(&parts.concat())],
             ),
-            None => write_frame(&mut self.outgoing, MESSAGE_FRAME, parts),
+            None => write_frame(&mut self.queued_frames, MESSAGE_FRAME, parts),
         }
     }
 
     /// Sends all queued messages.
     pub(crate) async fn flush(&mut self) -> anyhow::Result<()> {
-        self.stream.write_all(&self.outgoing).await?;
-        self.outgoing.clear();
+        self.stream.write_all(&self.queued_frames).await?;
+        self.queued_frames.clear();
         Ok(())
     }
 
@@ -169,14 +172,14 @@ impl Socket {
         loop {
             if let Some(found) = self.parse_frames()? {
                 return Ok(match found {
-                    MessageLocation::Whole(from, to) => &self.incoming[from..to],
-                    MessageLocation::Parts => &self.partial,
+                    MessageLocation::InPlace(from, to) => &self.incoming[from..to],
+                    MessageLocation::Assembled => &self.assembled,
                 });
             }
 
             self.flush().await?;
-            self.incoming.drain(..self.read);
-            self.read = 0;
+            self.incoming.drain(..self.next_frame_at);
+            self.next_frame_at = 0;
             self.incoming.reserve(READ_BYTES);
             let read = self.stream.read_buf(&mut self.incoming).await?;
             ensure!(read > 0, "the relay closed the connection");
@@ -211,8 +214,8 @@ impl Socket {
     /// Returns the next text message if it has already arrived, without reading from the network.
     pub(crate) fn ready(&mut self) -> anyhow::Result<Option<&[u8]>> {
         Ok(match self.parse_frames()? {
-            Some(MessageLocation::Whole(from, to)) => Some(&self.incoming[from..to]),
-            Some(MessageLocation::Parts) => Some(&self.partial),
+            Some(MessageLocation::InPlace(from, to)) => Some(&self.incoming[from..to]),
+            Some(MessageLocation::Assembled) => Some(&self.assembled),
             None => None,
         })
     }
@@ -220,13 +223,13 @@ impl Socket {
     /// Parses the frames that have arrived until a message is complete. Answers pings and stores challenges meanwhile.
     fn parse_frames(&mut self) -> anyhow::Result<Option<MessageLocation>> {
         loop {
-            let frame = &self.incoming[self.read..];
+            let frame = &self.incoming[self.next_frame_at..];
             let Some(&[first, second]) = frame.first_chunk() else {
                 return Ok(None);
             };
 
             // RFC 6455, section 5.2: the length has 7, 16 or 64 bits.
-            let (head, length) = match second & 0x7F {
+            let (header_length, length) = match second & 0x7F {
                 126 => match frame.get(2..4) {
                     Some(bytes) => (4, usize::from(u16::from_be_bytes([bytes[0], bytes[1]]))),
                     None => return Ok(None),
@@ -242,50 +245,51 @@ impl Socket {
                 length <= MAX_MESSAGE_BYTES && second & 0x80 == 0,
                 "the relay sent a frame that is too long or masked"
             );
-            if frame.len() < head + length {
+            if frame.len() < header_length + length {
                 return Ok(None);
             }
 
-            let from = self.read + head;
-            let to = self.read + head + length;
-            self.read = to;
-            let last = first & 0x80 != 0;
+            let from = self.next_frame_at + header_length;
+            let to = self.next_frame_at + header_length + length;
+            self.next_frame_at = to;
+            let is_final_frame = first & FIN != 0;
             let opcode = first & 0x0F;
 
             match opcode {
-                // The bit 0x40 (RSV1) marks a compressed message.
-                TEXT if first & 0x40 != 0
+                TEXT if first & COMPRESSED != 0
                     && let Some(zlib) = &mut self.zlib =>
                 {
-                    ensure!(last, "the relay sent a compressed message in several frames");
-                    zlib.inflate(&self.incoming[from..to], &mut self.partial, MAX_MESSAGE_BYTES)?;
-                    if !self.partial.starts_with(b"[\"AUTH\"") {
-                        return Ok(Some(MessageLocation::Parts));
+                    ensure!(
+                        is_final_frame,
+                        "the relay sent a compressed message in several frames"
+                    );
+                    zlib.inflate(&self.incoming[from..to], &mut self.assembled, MAX_MESSAGE_BYTES)?;
+                    if !self.assembled.starts_with(b"[\"AUTH\"") {
+                        return Ok(Some(MessageLocation::Assembled));
                     }
-                    self.challenge.clone_from(&self.partial);
+                    self.challenge.clone_from(&self.assembled);
                 }
                 // The relay may send a challenge at any time, so a challenge is never returned as an answer.
-                TEXT if last && self.incoming[from..to].starts_with(b"[\"AUTH\"") => {
+                TEXT if is_final_frame && self.incoming[from..to].starts_with(b"[\"AUTH\"") => {
                     self.challenge = self.incoming[from..to].to_vec();
                 }
-                TEXT if last => return Ok(Some(MessageLocation::Whole(from, to))),
-                // A part of a fragmented message. Opcode 0 is a continuation frame.
-                TEXT | 0 => {
+                TEXT if is_final_frame => return Ok(Some(MessageLocation::InPlace(from, to))),
+                TEXT | CONTINUATION => {
                     if opcode == TEXT {
-                        self.partial.clear();
+                        self.assembled.clear();
                     }
-                    self.partial.extend_from_slice(&self.incoming[from..to]);
+                    self.assembled.extend_from_slice(&self.incoming[from..to]);
                     ensure!(
-                        self.partial.len() <= MAX_MESSAGE_BYTES,
+                        self.assembled.len() <= MAX_MESSAGE_BYTES,
                         "the relay sent a message that is too long"
                     );
-                    if last {
-                        return Ok(Some(MessageLocation::Parts));
+                    if is_final_frame {
+                        return Ok(Some(MessageLocation::Assembled));
                     }
                 }
                 PING => {
                     let payload = self.incoming[from..to].to_vec();
-                    write_frame(&mut self.outgoing, FIN | PONG, &[&payload]);
+                    write_frame(&mut self.queued_frames, FIN | PONG, &[&payload]);
                 }
                 CLOSE => {
                     // The reason follows a status code of two bytes.
@@ -332,11 +336,11 @@ pub(crate) async fn get(url: &str, path: &str) -> anyhow::Result<u16> {
             .await
             .map_err(io::Error::other)
     };
-    Ok(in_time(url, response).await?.status().as_u16())
+    Ok(with_timeout(url, response).await?.status().as_u16())
 }
 
 /// Waits for a response, with a timeout. The operating system accepts connections even for a relay that hangs.
-async fn in_time<T>(url: &str, read: impl Future<Output = io::Result<T>>) -> anyhow::Result<T> {
+async fn with_timeout<T>(url: &str, read: impl Future<Output = io::Result<T>>) -> anyhow::Result<T> {
     let read = tokio::time::timeout(ANSWER_TIMEOUT, read).await;
     Ok(read.with_context(|| format!("{url} did not respond in time"))??)
 }
@@ -376,71 +380,10 @@ impl<'a> Address<'a> {
 
 /// The location of a complete message.
 enum MessageLocation {
-    /// A message in one frame, as a range of `incoming`.
-    Whole(usize, usize),
-    /// A message that was compressed or has several frames, in `partial`.
-    Parts,
-}
-
-/// The type of a relay's message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reply<'a> {
-    /// `["EVENT",…`
-    Event,
-    /// `["EOSE",…`
-    Eose,
-    /// `["OK",<id>,<accepted>,…`
-    Ok {
-        /// The event's id, hex.
-        id: &'a [u8],
-        /// The relay accepted the event.
-        accepted: bool,
-    },
-    /// Anything else: NOTICE, CLOSED.
-    Other,
-}
-
-impl<'a> Reply<'a> {
-    /// Classifies a message by its first bytes, without parsing its JSON.
-    pub(crate) fn of(message: &'a [u8]) -> Self {
-        let text = message.trim_ascii_start();
-        if text.starts_with(b"[\"EVENT\"") {
-            Self::Event
-        } else if text.starts_with(b"[\"OK\"") {
-            // Skip the five bytes of `["OK"`. The next quote opens the id, which has 64 hex digits.
-            let Some(id) = after(&text[5..], b"\"").and_then(|rest| rest.get(..64)) else {
-                return Self::Other;
-            };
-            // The boolean is within the ten bytes after the id's closing quote, which leaves room for white space.
-            let accepted = after(&text[5..], b"\"").and_then(|rest| rest.get(65..75.min(rest.len())));
-            Self::Ok {
-                id,
-                accepted: accepted.is_some_and(|rest| rest.windows(4).any(|word| word == b"true")),
-            }
-        } else if text.starts_with(b"[\"EOSE\"") {
-            Self::Eose
-        } else {
-            Self::Other
-        }
-    }
-}
-
-/// The text after the first occurrence of `mark`.
-pub(crate) fn after<'a>(text: &'a [u8], mark: &[u8]) -> Option<&'a [u8]> {
-    text.windows(mark.len())
-        .position(|window| window == mark)
-        .map(|at| &text[at + mark.len()..])
-}
-
-/// The first 16 digits of the id in an event's JSON, which tell the events of a measurement apart. The search cannot
-/// match inside a string, where the quotes would be escaped.
-pub(crate) fn event_key(json: &[u8]) -> Option<u64> {
-    key(after(json, b"\"id\":")?.trim_ascii_start().get(1..)?)
-}
-
-/// The first 16 digits of an id.
-pub(crate) fn key(id: &[u8]) -> Option<u64> {
-    u64::from_str_radix(std::str::from_utf8(id.get(..16)?).ok()?, 16).ok()
+    /// A range of `incoming`.
+    InPlace(usize, usize),
+    /// In `assembled`.
+    Assembled,
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Shared parts of the measurements of a coordination store: the store, concurrent callers, and the table of figures.
 //!
-//! A *coordination store* holds job queues, streams and locks. `bench queue`, `tenants`, `stream` and `wake` measure it.
+//! `bench queue`, `tenants`, `stream` and `wake` use them.
 
 use std::{
     path::{Path, PathBuf},

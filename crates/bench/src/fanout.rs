@@ -38,19 +38,21 @@ pub(crate) struct FanoutArgs {
 /// The first 64 bits of an event's id, and the time at which a connection received the event.
 type Delivery = (u64, Instant);
 
-/// Runs the command.
 pub(crate) async fn run(program: &dyn Program, args: FanoutArgs) -> anyhow::Result<()> {
     ensure!(
         args.connections > 0 && args.subscriptions > 0,
         "`--connections` and `--subscriptions` must be greater than 0"
     );
 
-    let each = args.subscriptions.div_ceil(args.connections);
-    // Raise the relay's limits as far as needed: `each` subscriptions on a connection, with 4 KiB for each, and a few
-    // spare connections. The lower bounds keep a small run from tightening the limits.
+    let per_connection = args.subscriptions.div_ceil(args.connections);
+    // Raise the relay's limits as far as needed, with 4 KiB for each subscription and a few spare
+    // connections. The lower bounds keep a small measurement from tightening the limits.
     let settings = [
-        format!("limits.subscriptions={}", each.max(300)),
-        format!("limits.subscription_bytes={}", (each * 4096).max(4 << 20)),
+        format!("limits.subscriptions={}", per_connection.max(300)),
+        format!(
+            "limits.subscription_bytes={}",
+            (per_connection * 4096).max(4 << 20)
+        ),
         format!("limits.connections={}", args.connections.max(20_000) + 10),
     ];
     let relay = Relay::start(program, &args.target, &settings, None).await?;
@@ -67,7 +69,7 @@ pub(crate) async fn run(program: &dyn Program, args: FanoutArgs) -> anyhow::Resu
     let authors: Vec<Keys> = (0..args.subscriptions as u64)
         .map(|seed| Keys::from_seed(FIRST_AUTHOR_SEED + seed))
         .collect();
-    for (socket, authors) in sockets.iter_mut().zip(authors.chunks(each)) {
+    for (socket, authors) in sockets.iter_mut().zip(authors.chunks(per_connection)) {
         for (number, author) in authors.iter().enumerate() {
             let request = format!(
                 "[\"REQ\",\"s{number}\",{{\"authors\":[\"{}\"],\"kinds\":[1],\"limit\":0}}]",
@@ -146,7 +148,7 @@ async fn publish(
 ) -> anyhow::Result<Latencies> {
     let mut publisher = Socket::connect(url).await?;
     let mut latencies = Latencies::default();
-    // A fixed, arbitrary seed gives every run the same order of authors.
+    // A fixed, arbitrary seed always gives the same order of authors.
     let mut random = Random::at(2, 2);
     let now = Clock::system().now();
 

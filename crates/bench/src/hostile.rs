@@ -61,13 +61,10 @@ pub(crate) struct HostileArgs {
     events: usize,
 }
 
-/// The duration of the attack before the relay is asked to end.
-const BEFORE_SIGNAL: Duration = Duration::from_millis(500);
+const ATTACK_BEFORE_SIGTERM: Duration = Duration::from_millis(500);
 
-/// The interval at which the relay's memory is sampled.
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
+const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Runs the command.
 pub(crate) async fn run(program: &dyn Program, args: HostileArgs) -> anyhow::Result<()> {
     ensure!(
         args.connections > 0 && args.seconds > 0.0 && args.events > 0,
@@ -115,13 +112,13 @@ pub(crate) async fn run(program: &dyn Program, args: HostileArgs) -> anyhow::Res
 
         let row = AttackFigures::measure(&relay, has_health_page, prepared, args.connections, time).await?;
         rows.add_row(row.cells(name));
-        figures.push(row.figures(name));
+        figures.push(row.to_json(name));
         bar.inc(1);
     }
 
-    let stop = stop(relay, &author, args.connections).await?;
-    if let Some(stop) = stop {
-        rows.add_row(["SIGTERM", &format!("{stop:.1}")]);
+    let sigterm_ms = time_shutdown(relay, &author, args.connections).await?;
+    if let Some(sigterm_ms) = sigterm_ms {
+        rows.add_row(["SIGTERM", &format!("{sigterm_ms:.1}")]);
     }
     bar.finish_and_clear();
 
@@ -132,20 +129,20 @@ pub(crate) async fn run(program: &dyn Program, args: HostileArgs) -> anyhow::Res
         "seconds": args.seconds,
         "events": args.events,
         "attacks": figures,
-        "sigterm_ms": stop,
+        "sigterm_ms": sigterm_ms,
     });
     measure::report(program, args.target.out.as_deref(), &figures, &rows)
 }
 
 /// Ends a relay that this program started, during an attack. Returns the milliseconds from the signal until it accepts no
 /// more connections.
-async fn stop(relay: Relay, author: &Keys, connections: usize) -> anyhow::Result<Option<f64>> {
+async fn time_shutdown(relay: Relay, author: &Keys, connections: usize) -> anyhow::Result<Option<f64>> {
     if !relay.is_own() {
         return Ok(None);
     }
     let attack = PreparedAttack::new(Attack::Req, author, &relay.url).await?;
     let mut attackers = start_attackers(&relay, attack, connections);
-    tokio::time::sleep(BEFORE_SIGNAL).await;
+    tokio::time::sleep(ATTACK_BEFORE_SIGTERM).await;
 
     let signalled = Instant::now();
     relay.terminate()?;
@@ -165,12 +162,14 @@ fn start_attackers(relay: &Relay, attack: Option<PreparedAttack>, connections: u
 /// Publishes notes of one author over several connections.
 async fn publish(url: &str, author: &Keys, events: usize) -> anyhow::Result<()> {
     const CONNECTIONS: usize = 4;
+    const WINDOW: usize = 100;
     let author = author.clone();
     let now = Clock::system().now();
     let notes = (0..events).map(move |number| note(&author, now, number).json().clone());
     let lines = ingest::feed(notes)?;
-    // Each connection may have 100 unanswered events.
-    let accepted = ingest::over_sockets(url, CONNECTIONS, 100, lines).await?.accepted;
+    let accepted = ingest::over_sockets(url, CONNECTIONS, WINDOW, lines)
+        .await?
+        .accepted;
     ensure!(
         accepted == events as u64,
         "the relay accepted {accepted} of the {events} events that the attacks need"
@@ -201,7 +200,7 @@ impl AttackFigures {
         connections: usize,
         time: Duration,
     ) -> anyhow::Result<Self> {
-        let before = memory(relay);
+        let before = anonymous_memory(relay);
         let mut attackers = start_attackers(relay, attack, connections);
         let mut peak = before;
 
@@ -210,7 +209,7 @@ impl AttackFigures {
         let observed = loop {
             tokio::select! {
                 observed = &mut visit => break observed.context("the well-behaved client panicked")??,
-                () = tokio::time::sleep(SAMPLE_INTERVAL) => peak = peak.max(memory(relay)),
+                () = tokio::time::sleep(MEMORY_SAMPLE_INTERVAL) => peak = peak.max(anonymous_memory(relay)),
             }
         };
 
@@ -219,7 +218,7 @@ impl AttackFigures {
         let _ = tokio::time::timeout(client::ANSWER_TIMEOUT, Socket::connect(&relay.url)).await;
         tokio::time::sleep(time / 4).await;
 
-        let after = memory(relay);
+        let after = anonymous_memory(relay);
         let memory =
             before
                 .zip(peak)
@@ -247,8 +246,7 @@ impl AttackFigures {
         ]
     }
 
-    /// The attack's entry in the JSON report.
-    fn figures(&self, name: &str) -> Value {
+    fn to_json(&self, name: &str) -> Value {
         let observed = &self.observed;
         json!({
             "attack": name,
@@ -262,8 +260,8 @@ impl AttackFigures {
     }
 }
 
-/// The relay's resident memory without mapped files, in bytes. `None` unless this program has started the relay.
-fn memory(relay: &Relay) -> Option<u64> {
+/// `None` unless this program has started the relay.
+fn anonymous_memory(relay: &Relay) -> Option<u64> {
     relay.usage().map(|usage| usage.anonymous)
 }
 

@@ -1,8 +1,8 @@
 //! `esker bench ingest`: publishes a corpus over several connections, each with several unanswered events.
 //!
-//! A *corpus* is a file of Nostr events, one JSON object in each line. A thread reads it in blocks of lines, and each
-//! connection takes the next block when it needs one. The *window* is the most events that a connection has sent
-//! without having received their `OK`.
+//! A thread reads the corpus in blocks of lines, and each connection takes the next block when it
+//! needs one. The *window* is the most events that a connection has sent without having received
+//! their `OK`.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -60,13 +60,11 @@ pub(crate) struct ReplyTotals {
 /// Blocks of lines of the corpus, which the connections share.
 pub(crate) type Lines = Arc<Mutex<mpsc::Receiver<Vec<Bytes>>>>;
 
-/// Runs the command. `program` is the executable that hosts the benchmark, and supplies its configuration.
 pub(crate) async fn run(program: &dyn Program, args: IngestArgs) -> anyhow::Result<()> {
     ensure!(
         args.connections > 0 && args.window > 0,
         "`--connections` and `--window` must be greater than 0"
     );
-    // A generated corpus is in a temporary folder, which is deleted when `_folder` is dropped.
     let (corpus, _folder) = corpus::provide(program, &args.source)?;
     let alone = verification_alone(&corpus)?;
     let (lines, bar) = read(&corpus, program.json())?;
@@ -209,14 +207,12 @@ pub(crate) async fn publish(mut socket: Socket, lines: Lines, window: usize) -> 
     let mut tally = ReplyTotals::default();
     // The time at which each unanswered event was queued, by the first 64 bits of its id.
     let mut unanswered: HashMap<u64, Instant> = HashMap::with_capacity(window);
-    // The rest of the current block, in reverse order, so that `pop` returns the next line.
-    let mut waiting = Vec::new();
-    let mut ended = false;
+    let mut reversed_block = Vec::new();
+    let mut has_read_all_lines = false;
 
     loop {
-        // Fill the window.
-        while unanswered.len() < window && !ended {
-            if let Some(line) = waiting.pop() {
+        while unanswered.len() < window && !has_read_all_lines {
+            if let Some(line) = reversed_block.pop() {
                 let line: Bytes = line;
                 let Some(key) = client::event_key(&line) else {
                     continue;
@@ -227,9 +223,9 @@ pub(crate) async fn publish(mut socket: Socket, lines: Lines, window: usize) -> 
                 }
             } else if let Some(mut block) = lines.lock().await.recv().await {
                 block.reverse();
-                waiting = block;
+                reversed_block = block;
             } else {
-                ended = true;
+                has_read_all_lines = true;
             }
         }
 
@@ -239,16 +235,16 @@ pub(crate) async fn publish(mut socket: Socket, lines: Lines, window: usize) -> 
 
         // Wait for one reply, and take all others that have arrived with it.
         socket.flush().await?;
-        tally.take(socket.answer("OK").await?, &mut unanswered);
+        tally.record_reply(socket.answer("OK").await?, &mut unanswered);
         while let Some(message) = socket.ready()? {
-            tally.take(message, &mut unanswered);
+            tally.record_reply(message, &mut unanswered);
         }
     }
 }
 
 impl ReplyTotals {
     /// Counts an `OK` and its latency, and removes its event from `unanswered`. Ignores other messages.
-    fn take(&mut self, message: &[u8], unanswered: &mut HashMap<u64, Instant>) {
+    fn record_reply(&mut self, message: &[u8], unanswered: &mut HashMap<u64, Instant>) {
         let Reply::Ok { id, accepted } = Reply::of(message) else {
             return;
         };

@@ -2,12 +2,15 @@
 //!
 //! They measure a relay, this one or another, and a coordination store.
 //!
+//! A *corpus* is a file of events, one JSON object in each line, that the measured relay stores too. A *peer* is another
+//! relay with the same events, which is measured for comparison.
+//!
 //! Each subcommand has a module of the same name, except `ban`, which is in `hostile`. The other modules are shared:
 //!
 //! | modules | purpose |
 //! |---|---|
 //! | `relay`, `client`, `zlib` | start a relay and talk to it |
-//! | `holdings`, `shapes`, `random` | make queries from a corpus |
+//! | `corpus_summary`, `shapes`, `random` | make queries from a corpus |
 //! | `coord` | open a coordination store and call it concurrently |
 //! | `measure`, `system` | latencies, rates, processor time, memory and the report |
 
@@ -16,9 +19,9 @@ mod broadcast;
 mod client;
 mod coord;
 mod corpus;
+mod corpus_summary;
 mod duration;
 mod fanout;
-mod holdings;
 mod hostile;
 mod ingest;
 mod measure;

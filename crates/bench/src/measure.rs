@@ -72,8 +72,8 @@ pub(crate) fn report(
     table: &Table,
 ) -> anyhow::Result<()> {
     if let Some(path) = out {
-        // The file gets its name only when it is complete. `true` lets it replace an existing one.
-        WholeFile::create(path, true)
+        let overwrite = true;
+        WholeFile::create(path, overwrite)
             .and_then(|(whole, mut file)| writeln!(file, "{figures:#}").and_then(|()| whole.finish()))
             .with_context(|| format!("cannot write {}", path.display()))?;
     }

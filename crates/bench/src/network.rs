@@ -73,7 +73,7 @@ async fn publish_lists(url: &str, args: &NetworkArgs) -> anyhow::Result<()> {
     let (common, others) = keys.split_at(FRIENDS_OF_FRIENDS);
     let (follows, population) = others.split_at(args.follows);
 
-    // The seed is arbitrary but fixed, so every run has the same network.
+    // A fixed, arbitrary seed always gives the same network.
     let mut random = Random::at(4, 4);
     let mut list = |number| {
         let drawn = (common.len()..args.each).map(|_| &population[random.below(population.len())]);
@@ -114,7 +114,6 @@ async fn wait_for_network(relay: &Relay, owner: &str) -> anyhow::Result<Option<u
     }
 }
 
-/// Runs the command.
 pub(crate) async fn run(program: &dyn Program, args: NetworkArgs) -> anyhow::Result<()> {
     ensure!(
         args.follows >= 3 && args.each >= FRIENDS_OF_FRIENDS && args.population > 0 && args.events >= ROUNDS,

@@ -1,9 +1,4 @@
 //! `esker bench query`: the time from REQ to EOSE for typical queries, sent by one connection and by several.
-//!
-//! A *shape* is one kind of query, such as a feed of 100 authors, with many filters of that kind.
-//!
-//! The filters are made from a *corpus*: a file of the events that the relay has. A *peer* is another relay with the
-//! same events, which is measured for comparison.
 
 mod fresh;
 mod interleaved;
@@ -18,7 +13,7 @@ use serde_json::{Value, json};
 use crate::{
     Program,
     corpus::{self, Source},
-    holdings::CorpusSummary,
+    corpus_summary::CorpusSummary,
     measure,
     relay::{Relay, Target},
     shapes::{self, Request, Shape},
@@ -76,7 +71,6 @@ struct Figures {
     queries_per_second: f64,
 }
 
-/// Runs the command.
 pub(crate) async fn run(program: &dyn Program, args: QueryArgs) -> anyhow::Result<()> {
     ensure!(
         args.connections > 0 && args.seconds > 0.0,
@@ -87,7 +81,6 @@ pub(crate) async fn run(program: &dyn Program, args: QueryArgs) -> anyhow::Resul
         "more than one `--peer` needs `--fresh`"
     );
 
-    // `_folder` keeps a generated corpus on disk until the end.
     let (corpus, _folder) = corpus::provide(program, &args.source)?;
     let summary = CorpusSummary::read(&corpus)?;
     let (shapes, mut skipped) = select_shapes(&summary, &args)?;

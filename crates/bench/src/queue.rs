@@ -1,8 +1,6 @@
 //! `esker bench queue`: the rates of enqueuing and claiming, and the latency of a claim among many other jobs.
 //!
-//! A worker *claims* a job to get it exclusively, and *acknowledges* it when it is done. Jobs with the same *serial
-//! key* run one after the other. A *fair* queue lets the keys take turns, and this file uses one key for each tenant
-//! (customer). The *depth* is the number of other jobs in the queue, which should not slow a claim down.
+//! The *depth* is the number of other jobs in the queue, which should not slow a claim down.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
@@ -54,12 +52,10 @@ pub(crate) struct QueueArgs {
 /// Gives a job its options. Serial keys span queues, so it also gets the name of its queue.
 type SetOptions = fn(NewJob, &str) -> NewJob;
 
-/// The numbers of jobs in one claim.
-const CLAIM_SIZES: [i64; 4] = [1, 8, 32, 128];
-/// The most claims that are timed for one figure.
-const TIMED_CLAIMS: usize = 1_000;
-/// In seconds; longer than any measurement.
-const DAY: i64 = 86_400;
+const JOBS_PER_CLAIM: [i64; 4] = [1, 8, 32, 128];
+const MAX_TIMED_CLAIMS: usize = 1_000;
+/// Longer than any measurement.
+const DAY_SECS: i64 = 86_400;
 
 /// The other jobs in the queue when a claim is timed.
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -82,7 +78,6 @@ enum OtherJobs {
     Asleep,
 }
 
-/// Runs the command.
 pub(crate) async fn run(program: &dyn Program, args: QueueArgs) -> anyhow::Result<()> {
     ensure!(args.workers > 0, "`--workers` must be greater than 0");
     let time = args.load.time()?;
@@ -91,7 +86,7 @@ pub(crate) async fn run(program: &dyn Program, args: QueueArgs) -> anyhow::Resul
 
     let mut kinds = args.among.clone();
     if kinds.is_empty() {
-        rates(&mut figures, &measured, &args, time).await?;
+        measure_rates(&mut figures, &measured, &args, time).await?;
         kinds.extend_from_slice(OtherJobs::value_variants());
         kinds.retain(|kind| !matches!(kind, OtherJobs::Asleep));
     }
@@ -115,8 +110,8 @@ pub(crate) async fn run(program: &dyn Program, args: QueueArgs) -> anyhow::Resul
     Ok(())
 }
 
-/// Measures the rates of enqueuing, and of claiming with each of the `CLAIM_SIZES`.
-async fn rates(
+/// Measures the rates of enqueuing, and of claiming with each of the `JOBS_PER_CLAIM`.
+async fn measure_rates(
     figures: &mut Figures,
     measured: &MeasuredStore,
     args: &QueueArgs,
@@ -134,24 +129,37 @@ async fn rates(
     figures.writes("enqueue", &args.load, new_queue, enqueue).await?;
 
     for workers in [1, args.workers] {
-        for n in CLAIM_SIZES {
-            let name = format!("claim {n} and acknowledge, {}", counted(workers as u64, "worker"));
+        for jobs_per_claim in JOBS_PER_CLAIM {
+            let name = format!(
+                "claim {jobs_per_claim} and acknowledge, {}",
+                counted(workers as u64, "worker")
+            );
             figures.begin(&name);
             let queue = queue(measured)?;
             fill(&queue, args.waiting, |job, _| job).await?;
-            figures.rate(&name, claim(&queue, workers, n, time).await?);
+            figures.rate(
+                &name,
+                measure_claim_rate(&queue, workers, jobs_per_claim, time).await?,
+            );
         }
     }
     Ok(())
 }
 
-/// Lets each worker claim and acknowledge `n` jobs at a time, until the time is over or the queue is empty.
-async fn claim(queue: &Queue, workers: usize, n: i64, time: Duration) -> anyhow::Result<Throughput> {
+/// Lets each worker claim and acknowledge jobs, until the time is over or the queue is empty.
+async fn measure_claim_rate(
+    queue: &Queue,
+    workers: usize,
+    jobs_per_claim: i64,
+    time: Duration,
+) -> anyhow::Result<Throughput> {
     let queue = queue.clone();
     coord::repeat(workers, time, move |worker| {
         let queue = queue.clone();
         async move {
-            let jobs = queue.claim_batch(&format!("worker-{worker}"), n).await?;
+            let jobs = queue
+                .claim_batch(&format!("worker-{worker}"), jobs_per_claim)
+                .await?;
             let acknowledged = queue.ack_batch(&jobs).await?;
             ensure!(
                 acknowledged == jobs.len(),
@@ -175,7 +183,7 @@ async fn time_claims(queue: &Queue, others: OtherJobs, time: Duration) -> anyhow
     let is_keyed = matches!(others, OtherJobs::Keyed);
     fill(
         queue,
-        TIMED_CLAIMS,
+        MAX_TIMED_CLAIMS,
         if is_keyed { with_hot_key } else { |job, _| job },
     )
     .await?;
@@ -183,7 +191,7 @@ async fn time_claims(queue: &Queue, others: OtherJobs, time: Duration) -> anyhow
     let began = Instant::now();
     let mut latencies = Latencies::default();
     let mut claims = 0;
-    while claims < TIMED_CLAIMS && began.elapsed() < time {
+    while claims < MAX_TIMED_CLAIMS && began.elapsed() < time {
         let called = Instant::now();
         let job = queue.claim_one("worker").await?;
         latencies.push(called.elapsed());
@@ -199,7 +207,7 @@ async fn time_claims(queue: &Queue, others: OtherJobs, time: Duration) -> anyhow
 
     // Removes the jobs that were not timed, as they do not count as other jobs.
     if !matches!(others, OtherJobs::Ready | OtherJobs::Keyed) {
-        while claims < TIMED_CLAIMS {
+        while claims < MAX_TIMED_CLAIMS {
             let jobs = queue.claim_batch("worker", 128).await?;
             ensure!(!jobs.is_empty(), "ready jobs were not claimed");
             claims += queue.ack_batch(&jobs).await?;
@@ -214,7 +222,7 @@ async fn time_tenants(queue: &Queue, time: Duration) -> anyhow::Result<Latencies
     let began = Instant::now();
     let mut latencies = Latencies::default();
     // Each new tenant takes up to two claims: one for its own job, and one for the large tenant's.
-    for _ in (0..TIMED_CLAIMS / 2).take_while(|_| began.elapsed() < time) {
+    for _ in (0..MAX_TIMED_CLAIMS / 2).take_while(|_| began.elapsed() < time) {
         let id = queue
             .enqueue(NewJob::new("new").serial(coord::unique("tenant"), 1))
             .await?;
@@ -276,7 +284,7 @@ impl OtherJobs {
 
         let options: SetOptions = match self {
             Self::Ready | Self::Claimed => |job, _| job,
-            Self::Delayed => |job, _| job.start(Start::After(DAY)).priority(1),
+            Self::Delayed => |job, _| job.start(Start::After(DAY_SECS)).priority(1),
             Self::Waiting => with_hot_key,
             Self::Tenant => |job, queue| job.serial(format!("{queue} large"), 1),
             // The higher priority makes `put_to_sleep` run these jobs before any other ready job.
@@ -322,7 +330,7 @@ fn with_hot_key(job: NewJob, queue: &str) -> NewJob {
 /// A new queue, whose claims do not expire during the measurement.
 fn queue(measured: &MeasuredStore) -> anyhow::Result<Queue> {
     let options = QueueOptions {
-        visibility_timeout_s: DAY,
+        visibility_timeout_s: DAY_SECS,
         ..QueueOptions::default()
     };
     Ok(measured.store.queue(&coord::unique("queue"), options)?)

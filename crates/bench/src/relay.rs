@@ -1,7 +1,7 @@
 //! The relay that a benchmark measures.
 //!
-//! It is either at a URL that the user names, or a child process that runs this program's `serve` command. Processor
-//! time and memory are known only for the child. `Program` gives access to the user's flags and configuration file.
+//! It is either at a URL that the user names, or a child process that runs this program's `serve`
+//! command. Processor time and memory are known only for the child.
 
 use std::{env, path::PathBuf, process::Stdio, time::Duration};
 
@@ -28,7 +28,6 @@ pub(crate) struct Target {
 
 /// The measured relay.
 pub(crate) struct Relay {
-    /// Its address.
     pub(crate) url: String,
     /// `None` for a relay that the user has named by its URL.
     started: Option<RelayProcess>,

@@ -1,7 +1,7 @@
 //! `esker bench rooms`: chat in private rooms, beside plain notes on the same relay.
 //!
-//! A *room* is a NIP-29 group. A *message* is a chat event in a room, and a *note* is a public event of the same size.
-//! The difference between their figures is the cost of the room's access checks.
+//! A *message* is a chat event in a room, and a *note* is a public event of the same size. The
+//! difference between their figures is the cost of the room's access checks.
 
 use std::{
     sync::Arc,
@@ -53,24 +53,23 @@ pub(crate) struct RoomsArgs {
     messages: usize,
 }
 
-/// The rooms of one run, and their members.
+/// The rooms of one measurement, and their members.
 struct Community {
-    /// The prefix of the rooms' ids, which differs between runs.
-    name: String,
+    /// Differs between measurements.
+    id_prefix: String,
     /// The keys of all people. If there are fewer people than memberships, a person is in several rooms.
     keys: Vec<Keys>,
-    /// The number of members of each room.
-    members: usize,
+    members_per_room: usize,
 }
 
 impl Community {
     /// The keys of a room's member. Member 0 creates the room.
     fn member(&self, room: usize, number: usize) -> &Keys {
-        &self.keys[(room * self.members + number) % self.keys.len()]
+        &self.keys[(room * self.members_per_room + number) % self.keys.len()]
     }
 
     fn id(&self, room: usize) -> String {
-        format!("{}-{room}", self.name)
+        format!("{}-{room}", self.id_prefix)
     }
 
     /// A message or a note by the room's member `author`. `number` makes its text unique.
@@ -93,7 +92,7 @@ impl Community {
 
         let mut puts = Vec::new();
         for room in 0..rooms {
-            let others: Vec<_> = (1..self.members)
+            let others: Vec<_> = (1..self.members_per_room)
                 .map(|number| vec!["p".into(), self.member(room, number).public().to_string()])
                 .collect();
             puts.extend(others.chunks(500).map(|part| {
@@ -107,7 +106,7 @@ impl Community {
     /// Connects each member of the first room, and subscribes to its messages and notes.
     async fn gather(&self, url: &str) -> anyhow::Result<Vec<Socket>> {
         let mut sockets = Vec::new();
-        for number in 0..self.members {
+        for number in 0..self.members_per_room {
             let mut socket = Socket::connect(url).await?;
             // Provoke the `AUTH` challenge, which the relay sends before it refuses an unauthenticated request for a
             // private room.
@@ -125,7 +124,6 @@ impl Community {
     }
 }
 
-/// Runs the command.
 pub(crate) async fn run(program: &dyn Program, args: RoomsArgs) -> anyhow::Result<()> {
     ensure!(
         args.rooms > 0 && args.members > 0 && args.messages >= ROUNDS,
@@ -141,32 +139,31 @@ pub(crate) async fn run(program: &dyn Program, args: RoomsArgs) -> anyhow::Resul
     // One key for each membership, but at most 10,000 unless a single room needs more.
     let people = (args.rooms * args.members).min(args.members.max(10_000)) as u64;
     let community = Community {
-        name: format!("bench-{}", Clock::system().now()),
+        id_prefix: format!("bench-{}", Clock::system().now()),
         keys: (0..people)
             .map(|seed| Keys::from_seed(FIRST_MEMBER_SEED + seed))
             .collect(),
-        members: args.members,
+        members_per_room: args.members,
     };
     community.create(&relay.url, args.rooms).await?;
 
     // Measure the rates. Each kind goes first in every other round.
     let kinds = [kind::TEXT_NOTE, CHAT];
     let each = args.messages / ROUNDS;
-    // The seed is arbitrary but fixed, so every run picks the same rooms and authors.
+    // A fixed, arbitrary seed always picks the same rooms and authors.
     let mut random = Random::at(3, 3);
     let mut times = [Duration::ZERO; 2];
     for round in 0..ROUNDS {
-        // `sort` is the index into `kinds` and `times`.
-        for sort in [round % 2, 1 - round % 2] {
+        for kind_index in [round % 2, 1 - round % 2] {
             let event = |number| {
                 community.event(
-                    kinds[sort],
+                    kinds[kind_index],
                     random.below(args.rooms),
                     random.below(args.members),
                     round * each + number,
                 )
             };
-            times[sort] += publish(&relay.url, (0..each).map(event).collect()).await?;
+            times[kind_index] += publish(&relay.url, (0..each).map(event).collect()).await?;
         }
     }
 

@@ -1,17 +1,15 @@
 //! Typical queries of clients, made from the events of a corpus.
 //!
-//! A *corpus* is a file of the Nostr events that the measured relay has. `holdings` lists its authors, notes and tags,
-//! the most frequent first. `skewed` picks values with a preference for the frequent ones, as real clients do, and
-//! `uniform` picks without a preference. `silent` are the authors without recent posts, whose events lie behind many
-//! newer ones.
+//! [`skewed`] picks values with a preference for the frequent ones, as real clients do. The events
+//! of silent authors lie behind many newer ones.
 //!
-//! The filters use these event kinds: 0 profile, 1 note, 3 contact list, 6 and 16 repost, 7 reaction, 1111 comment,
-//! 9735 zap.
+//! The filters use these event kinds: 0 profile, 1 note, 3 contact list, 6 and 16 repost, 7
+//! reaction, 1111 comment, 9735 zap.
 
 use serde_json::{Value, json};
 
 use crate::{
-    holdings::{ARTICLE, CorpusSummary, skewed, uniform},
+    corpus_summary::{ARTICLE, CorpusSummary, skewed, uniform},
     random::Random,
 };
 
@@ -36,30 +34,31 @@ pub(crate) enum Request {
     Changes,
 }
 
-/// The number of requests of each shape. A measurement repeats them in turn.
-const REQUESTS: usize = 400;
-/// The number of people who count as popular.
-const POPULAR: usize = 3;
+/// A measurement repeats them in turn.
+const REQUESTS_PER_SHAPE: usize = 400;
+const POPULAR_AUTHORS: usize = 3;
 /// The kinds of a feed that shows everything: notes, reposts, pictures, videos, polls, comments, highlights, articles and streams.
 const FEED_KINDS: [u16; 12] = [1, 6, 16, 20, 21, 22, 1068, 1111, 1222, 9802, ARTICLE, 30_311];
 
 /// Makes the shapes. The same corpus and seed give the same filters. A seed also adds the [`scattered`] shapes.
-pub(crate) fn of(holdings: &CorpusSummary, with_searches: bool, seed: Option<u64>) -> Vec<Shape> {
+pub(crate) fn of(corpus_summary: &CorpusSummary, with_searches: bool, seed: Option<u64>) -> Vec<Shape> {
     let mut random = Random::at(seed.unwrap_or(1), 1);
     let mut shape = |name, make: &dyn Fn(&mut Random) -> Value| Shape {
         name,
-        filters: (0..REQUESTS).map(|_| filters(&make(&mut random))).collect(),
+        filters: (0..REQUESTS_PER_SHAPE)
+            .map(|_| filters(&make(&mut random)))
+            .collect(),
         request: Request::Events,
     };
-    let mut shapes = simple(holdings, &mut shape);
-    shapes.extend(wide(holdings, &mut shape));
+    let mut shapes = simple(corpus_summary, &mut shape);
+    shapes.extend(wide(corpus_summary, &mut shape));
     if seed.is_some() {
-        shapes.extend(scattered(holdings, &mut shape));
+        shapes.extend(scattered(corpus_summary, &mut shape));
     }
     if with_searches {
-        shapes.extend(searches(&holdings.words));
+        shapes.extend(searches(&corpus_summary.words));
     }
-    shapes.extend(counts(holdings));
+    shapes.extend(counts(corpus_summary));
     shapes
 }
 
@@ -69,10 +68,10 @@ fn filters(value: &Value) -> String {
 }
 
 /// Makes a shape from its name and a generator of requests.
-type Maker<'m> = dyn FnMut(&'static str, &dyn Fn(&mut Random) -> Value) -> Shape + 'm;
+type ShapeMaker<'m> = dyn FnMut(&'static str, &dyn Fn(&mut Random) -> Value) -> Shape + 'm;
 
 /// Requests with one filter and few kinds.
-fn simple(holdings: &CorpusSummary, shape: &mut Maker<'_>) -> Vec<Shape> {
+fn simple(corpus_summary: &CorpusSummary, shape: &mut ShapeMaker<'_>) -> Vec<Shape> {
     let CorpusSummary {
         authors,
         silent,
@@ -81,7 +80,7 @@ fn simple(holdings: &CorpusSummary, shape: &mut Maker<'_>) -> Vec<Shape> {
         hashtags,
         ids,
         ..
-    } = holdings;
+    } = corpus_summary;
     vec![
         shape(
             "feed of 100 authors, limit 100",
@@ -124,7 +123,7 @@ fn simple(holdings: &CorpusSummary, shape: &mut Maker<'_>) -> Vec<Shape> {
 }
 
 /// Requests with many kinds or none, with two conditions, or with several filters.
-fn wide(holdings: &CorpusSummary, shape: &mut Maker<'_>) -> Vec<Shape> {
+fn wide(corpus_summary: &CorpusSummary, shape: &mut ShapeMaker<'_>) -> Vec<Shape> {
     let CorpusSummary {
         authors,
         silent,
@@ -132,10 +131,10 @@ fn wide(holdings: &CorpusSummary, shape: &mut Maker<'_>) -> Vec<Shape> {
         hashtags,
         articles,
         ..
-    } = holdings;
+    } = corpus_summary;
     vec![
         shape("scrolling back in a feed of 300 authors", &|random| {
-            let until = holdings.recent_time(random);
+            let until = corpus_summary.recent_time(random);
             json!({ "authors": skewed(random, authors, 300), "kinds": [1, 6], "until": until, "limit": 100 })
         }),
         shape(
@@ -152,7 +151,7 @@ fn wide(holdings: &CorpusSummary, shape: &mut Maker<'_>) -> Vec<Shape> {
         ),
         shape(
             "reactions and replies to 100 notes",
-            &|random| json!({ "#e": holdings.screen_of_notes(random, 100), "kinds": [1, 6, 7, 9735], "limit": 500 }),
+            &|random| json!({ "#e": corpus_summary.screen_of_notes(random, 100), "kinds": [1, 6, 7, 9735], "limit": 500 }),
         ),
         shape(
             "articles of 300 authors, limit 20",
@@ -185,13 +184,13 @@ fn wide(holdings: &CorpusSummary, shape: &mut Maker<'_>) -> Vec<Shape> {
 }
 
 /// Requests that favour no author, note or time, so that most of them miss the cache of a large store.
-fn scattered(holdings: &CorpusSummary, shape: &mut Maker<'_>) -> Vec<Shape> {
+fn scattered(corpus_summary: &CorpusSummary, shape: &mut ShapeMaker<'_>) -> Vec<Shape> {
     let CorpusSummary {
         authors,
         threads,
         ids,
         ..
-    } = holdings;
+    } = corpus_summary;
     vec![
         shape(
             "50 random ids",
@@ -202,7 +201,7 @@ fn scattered(holdings: &CorpusSummary, shape: &mut Maker<'_>) -> Vec<Shape> {
             &|random| json!({ "authors": uniform(random, authors, 150), "kinds": FEED_KINDS, "limit": 100 }),
         ),
         shape("200 events of a random day", &|random| {
-            let until = holdings.recent_time(random);
+            let until = corpus_summary.recent_time(random);
             json!({ "since": until.saturating_sub(86_400).max(0), "until": until, "limit": 200 })
         }),
         shape(
@@ -224,11 +223,11 @@ fn scattered(holdings: &CorpusSummary, shape: &mut Maker<'_>) -> Vec<Shape> {
     ]
 }
 
-/// `COUNT` requests (NIP-45) about the `POPULAR` busiest authors.
-fn counts(holdings: &CorpusSummary) -> [Shape; 2] {
+/// `COUNT` requests (NIP-45) about the `POPULAR_AUTHORS` busiest authors.
+fn counts(corpus_summary: &CorpusSummary) -> [Shape; 2] {
     let count = |name, make: fn(String) -> Value| Shape {
         name,
-        filters: holdings.authors[..POPULAR]
+        filters: corpus_summary.authors[..POPULAR_AUTHORS]
             .iter()
             .map(|author| filters(&make(author.to_string())))
             .collect(),
@@ -247,12 +246,12 @@ fn counts(holdings: &CorpusSummary) -> [Shape; 2] {
 }
 
 /// The beginnings of reconciliations.
-pub(crate) fn reconciliations(holdings: &CorpusSummary) -> [Shape; 2] {
+pub(crate) fn reconciliations(corpus_summary: &CorpusSummary) -> [Shape; 2] {
     [
         ("first answer to a NEG-OPEN of everything", json!({})),
         (
             "the same for the busiest author",
-            json!({ "authors": [holdings.authors[0].to_string()] }),
+            json!({ "authors": [corpus_summary.authors[0].to_string()] }),
         ),
     ]
     .map(|(name, filter)| Shape {

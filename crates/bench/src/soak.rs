@@ -1,11 +1,11 @@
 //! `esker bench soak`: two relays on one store under mixed load, of which one is killed again and again.
 //!
-//! The relay `stays` runs all the time, and is watched for leaks of memory and files. The relay `dies` gets a new port
-//! at each restart, so clients read their relay's URL from a `watch` channel.
+//! The stable relay runs all the time, and is watched for leaks of memory and files. The restarted
+//! one gets a new port each time, so clients read their relay's URL from a `watch` channel.
 //!
-//! Three readers must each receive every accepted event exactly once. Two are *followers*, one for each relay: they
-//! read its change log with `CHANGES`, and resume at their last offset after a lost connection. The third is an
-//! ordinary subscription on `stays`.
+//! Three readers must each receive every accepted event exactly once. Two are *followers*, one for
+//! each relay: they read its change log with `CHANGES`, and resume at their last offset after a
+//! lost connection. The third is an ordinary subscription on the stable relay.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -61,8 +61,7 @@ pub(crate) struct SoakArgs {
 /// The number of publishing clients. Half of them use each relay.
 const WRITERS: u32 = 4;
 
-/// The attacks that go on all the time.
-const ATTACKS: [Attack; 2] = [Attack::Unread, Attack::Unfinished];
+const CONTINUOUS_ATTACKS: [Attack; 2] = [Attack::Unread, Attack::Unfinished];
 
 /// The attacks that would take all processor time. They come once a second.
 const BURSTS: [Attack; 2] = [Attack::Malformed, Attack::Deflate];
@@ -77,7 +76,6 @@ const QUERIES: [&str; 4] = [
     r#"{"kinds":[0,3],"limit":100}"#,
     r##"{"#t":["topic1"]}"##,
 ];
-/// The pause between two queries of one client.
 const QUERY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The time in which the last events must arrive.
@@ -88,16 +86,25 @@ const MEMORY_NOISE: u64 = 64 << 20;
 /// The same tolerance for the number of open files.
 const FILES_NOISE: usize = 50;
 
+/// The index of the subscription in [`EventLedger::received`].
+const SUBSCRIBER: usize = 2;
+
+/// The resources of the stable relay in one second.
+struct Sample {
+    /// Resident bytes, without mapped files.
+    memory: u64,
+    files: usize,
+}
+
 /// The events that clients have seen, by the beginning of their ids.
 #[derive(Default)]
 struct EventLedger {
     accepted: Mutex<HashSet<u64>>,
-    /// How often each event has arrived at each reader: the followers of `stays` (0) and `dies` (1), and the
-    /// subscription (2).
+    /// How often each event has arrived at each reader. The followers come first, and then
+    /// [`SUBSCRIBER`].
     received: [Mutex<HashMap<u64, u32>>; 3],
     queries: AtomicU64,
-    /// Tells the writers to stop.
-    stops: AtomicBool,
+    stop_writers: AtomicBool,
 }
 
 impl EventLedger {
@@ -130,22 +137,19 @@ impl EventLedger {
     }
 }
 
-/// Runs the command.
 pub(crate) async fn run(program: &dyn Program, args: SoakArgs) -> anyhow::Result<()> {
     if args.target.url.is_some() {
         bail!("this measurement starts its own relays, because it kills one of them");
     }
     let time = Duration::try_from_secs_f64(args.minutes * 60.0).context("`--minutes` is too large")?;
 
-    // `stays` starts without a corpus of events (`None`). `beside` starts another relay on the same store.
-    let stays = Relay::start(program, &args.target, &[SMALL_CACHES.to_owned()], None).await?;
-    let dies = stays.beside(program).await?;
+    let stable = Relay::start(program, &args.target, &[SMALL_CACHES.to_owned()], None).await?;
+    let restarted = stable.beside(program).await?;
     let urls = [
-        watch::Sender::new(stays.url.clone()),
-        watch::Sender::new(dies.url.clone()),
+        watch::Sender::new(stable.url.clone()),
+        watch::Sender::new(restarted.url.clone()),
     ];
 
-    // Start the clients.
     let ledger = Arc::new(EventLedger::default());
     let mut clients = JoinSet::new();
     for (follower, url) in urls.iter().enumerate() {
@@ -153,14 +157,14 @@ pub(crate) async fn run(program: &dyn Program, args: SoakArgs) -> anyhow::Result
         clients.spawn(query(url.subscribe(), Arc::clone(&ledger)));
     }
 
-    let mut subscriber = Socket::connect(&stays.url).await?;
+    let mut subscriber = Socket::connect(&stable.url).await?;
     let request = format!(
         "[\"REQ\",\"s\",{{\"kinds\":[1],\"since\":{}}}]",
         Clock::system().now()
     );
     subscriber.send(&[request.as_bytes()]).await?;
     let subscription = Arc::clone(&ledger);
-    clients.spawn(async move { while hear(&mut subscriber, &subscription).await.is_ok() {} });
+    clients.spawn(async move { while read_subscription(&mut subscriber, &subscription).await.is_ok() {} });
 
     for writer in 0..WRITERS {
         let url = urls[writer as usize % 2].subscribe();
@@ -169,38 +173,39 @@ pub(crate) async fn run(program: &dyn Program, args: SoakArgs) -> anyhow::Result
     }
 
     let author = Keys::from_seed(fastrand::u64(..));
-    for kind in ATTACKS {
-        if let Some(prepared) = PreparedAttack::new(kind, &author, &stays.url).await? {
-            clients.spawn(attack::run(stays.url.clone(), Arc::new(prepared)));
+    for kind in CONTINUOUS_ATTACKS {
+        if let Some(prepared) = PreparedAttack::new(kind, &author, &stable.url).await? {
+            clients.spawn(attack::run(stable.url.clone(), Arc::new(prepared)));
         }
     }
     for kind in BURSTS {
-        if let Some(prepared) = PreparedAttack::new(kind, &author, &stays.url).await? {
-            clients.spawn(attack::each_second(stays.url.clone(), Arc::new(prepared)));
+        if let Some(prepared) = PreparedAttack::new(kind, &author, &stable.url).await? {
+            clients.spawn(attack::each_second(stable.url.clone(), Arc::new(prepared)));
         }
     }
 
-    // Sample `stays` each second, and kill and restart `dies` every `args.deaths` seconds. `anonymous` is the resident
-    // memory without mapped files.
     let bar = progress::count(Some(time.as_secs()), program.json());
     let began = Instant::now();
-    let mut dies = dies;
+    let mut restarted = restarted;
     let mut killed = 0;
     let mut samples = Vec::new();
     while began.elapsed() < time {
         sleep(Duration::from_secs(1)).await;
         bar.set_position(began.elapsed().as_secs());
-        samples.extend(stays.usage().map(|usage| (usage.anonymous, stays.files())));
+        samples.extend(stable.usage().map(|usage| Sample {
+            memory: usage.anonymous,
+            files: stable.files(),
+        }));
         if began.elapsed().as_secs() / args.deaths.max(1) > killed {
             killed += 1;
-            dies.kill().await?;
-            dies = stays.beside(program).await?;
-            urls[1].send_replace(dies.url.clone());
+            restarted.kill().await?;
+            restarted = stable.beside(program).await?;
+            urls[1].send_replace(restarted.url.clone());
         }
     }
     bar.finish_and_clear();
 
-    ledger.stops.store(true, Ordering::Relaxed);
+    ledger.stop_writers.store(true, Ordering::Relaxed);
     let ended = Instant::now();
     // The writers first get the answers to their last events.
     sleep(Duration::from_secs(1)).await;
@@ -209,25 +214,24 @@ pub(crate) async fn run(program: &dyn Program, args: SoakArgs) -> anyhow::Result
     }
 
     clients.abort_all();
-    dies.stop().await?;
-    stays.stop().await?;
+    restarted.stop().await?;
+    stable.stop().await?;
     report(program, &args, &ledger, killed, &samples)
 }
 
-/// Prints the figures, and fails if events were lost or repeated, or if the relay leaks. Each of the `samples` has the
-/// bytes of memory and the number of open files of `stays` in one second.
+/// Prints the figures, and fails if events were lost or repeated, or if the relay leaks.
 fn report(
     program: &dyn Program,
     args: &SoakArgs,
     ledger: &EventLedger,
     killed: u64,
-    samples: &[(u64, usize)],
+    samples: &[Sample],
 ) -> anyhow::Result<()> {
     let third = samples.len() / 3;
-    let peak = |part: &[(u64, usize)]| {
-        let memory = part.iter().map(|(memory, _)| *memory).max().unwrap_or_default();
-        let files = part.iter().map(|(_, files)| *files).max().unwrap_or_default();
-        (memory, files)
+    let peak = |part: &[Sample]| {
+        let memory = part.iter().map(|sample| sample.memory).max().unwrap_or_default();
+        let files = part.iter().map(|sample| sample.files).max().unwrap_or_default();
+        Sample { memory, files }
     };
 
     let first = peak(&samples[..third]);
@@ -236,7 +240,7 @@ fn report(
     let doubled = ledger.doubled();
     let accepted = ledger.accepted.lock().len();
     let queries = ledger.queries.load(Ordering::Relaxed);
-    let grows = last.0 > first.0 + MEMORY_NOISE || last.1 > first.1 + FILES_NOISE;
+    let grows = last.memory > first.memory + MEMORY_NOISE || last.files > first.files + FILES_NOISE;
 
     let figures: Value = json!({
         "bench": "soak",
@@ -246,9 +250,9 @@ fn report(
         "doubled": doubled,
         "queries": queries,
         "killed": killed,
-        "memory_mib": [first.0 >> 20, last.0 >> 20],
-        "memory_mib_by_minute": samples.chunks(60).map(|minute| peak(minute).0 >> 20).collect::<Vec<_>>(),
-        "files": [first.1, last.1],
+        "memory_mib": [first.memory >> 20, last.memory >> 20],
+        "memory_mib_by_minute": samples.chunks(60).map(|minute| peak(minute).memory >> 20).collect::<Vec<_>>(),
+        "files": [first.files, last.files],
     });
 
     let mut rows = table::new(["", "figure"]);
@@ -260,11 +264,11 @@ fn report(
         ("relays killed", killed.to_string()),
         (
             "memory in the first and the last third, MiB",
-            format!("{}, {}", first.0 >> 20, last.0 >> 20),
+            format!("{}, {}", first.memory >> 20, last.memory >> 20),
         ),
         (
             "open files in the first and the last third",
-            format!("{}, {}", first.1, last.1),
+            format!("{}, {}", first.files, last.files),
         ),
     ] {
         rows.add_row([name, &figure]);
@@ -287,7 +291,7 @@ fn report(
 async fn write(url: watch::Receiver<String>, ledger: Arc<EventLedger>, pause: Duration) {
     let author = Keys::from_seed(fastrand::u64(..));
     let mut number = 0;
-    while !ledger.stops.load(Ordering::Relaxed) {
+    while !ledger.stop_writers.load(Ordering::Relaxed) {
         number += 1;
         let event = note(&author, Clock::system().now(), number);
         let key = event_key(event.json()).expect("an event has an id");
@@ -313,29 +317,29 @@ async fn publish(url: &watch::Receiver<String>, event: &[u8], pause: Duration) -
 
 /// Follows the changes of a relay, and continues where it was after a lost connection.
 async fn follow(url: watch::Receiver<String>, ledger: Arc<EventLedger>, follower: usize) {
-    let mut since = 0;
+    let mut last_offset = 0;
     loop {
-        let _ = receive(&url, &ledger, follower, &mut since).await;
+        let _ = follow_on_one_connection(&url, &ledger, follower, &mut last_offset).await;
         sleep(Duration::from_millis(50)).await;
     }
 }
 
-/// Reads the change log on one connection until that fails. `since` keeps the last offset for the next connection.
-async fn receive(
+/// Reads the change log on one connection until that fails. `last_offset` keeps the last offset for the next connection.
+async fn follow_on_one_connection(
     url: &watch::Receiver<String>,
     ledger: &EventLedger,
     follower: usize,
-    since: &mut u64,
+    last_offset: &mut u64,
 ) -> anyhow::Result<()> {
     let url = url.borrow().clone();
     let mut socket = Socket::connect(&url).await?;
-    let request = format!("[\"CHANGES\",\"s\",{{\"since\":{since},\"kinds\":[1],\"live\":true}}]");
+    let request = format!("[\"CHANGES\",\"s\",{{\"since\":{last_offset},\"kinds\":[1],\"live\":true}}]");
     socket.send(&[request.as_bytes()]).await?;
     loop {
         let message: Value = serde_json::from_slice(socket.next().await?)?;
         // An event arrives as `["CHANGES", subscription, "EVENT", offset, event]`.
         if let Some(offset) = message[3].as_u64() {
-            *since = offset;
+            *last_offset = offset;
         }
         if message[2] == "EVENT" {
             ledger.record(follower, &message[4])?;
@@ -344,10 +348,10 @@ async fn receive(
 }
 
 /// Reads the next message of the subscription. If its connection is lost, all later events count as missing.
-async fn hear(socket: &mut Socket, ledger: &EventLedger) -> anyhow::Result<()> {
+async fn read_subscription(socket: &mut Socket, ledger: &EventLedger) -> anyhow::Result<()> {
     let message: Value = serde_json::from_slice(socket.next().await?)?;
     match message[0].as_str() {
-        Some("EVENT") => ledger.record(2, &message[2]),
+        Some("EVENT") => ledger.record(SUBSCRIBER, &message[2]),
         _ => Ok(()),
     }
 }
@@ -355,13 +359,13 @@ async fn hear(socket: &mut Socket, ledger: &EventLedger) -> anyhow::Result<()> {
 /// Opens and closes subscriptions, and connects again if the relay was killed.
 async fn query(url: watch::Receiver<String>, ledger: Arc<EventLedger>) {
     loop {
-        let _ = ask(&url, &ledger).await;
+        let _ = query_on_one_connection(&url, &ledger).await;
         sleep(QUERY_PAUSE).await;
     }
 }
 
 /// Sends the `QUERIES` in turn on one connection, until that fails.
-async fn ask(url: &watch::Receiver<String>, ledger: &EventLedger) -> anyhow::Result<()> {
+async fn query_on_one_connection(url: &watch::Receiver<String>, ledger: &EventLedger) -> anyhow::Result<()> {
     let url = url.borrow().clone();
     let mut socket = Socket::connect(&url).await?;
     for filter in QUERIES.iter().cycle() {

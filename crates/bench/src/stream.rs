@@ -1,6 +1,4 @@
 //! `esker bench stream`: the rates of publishing and reading, and the latency to a subscriber.
-//!
-//! A *stream* is a durable, append-only log in the store. An event's *offset* is its position in that log.
 
 use std::{
     sync::{
@@ -40,7 +38,6 @@ pub(crate) struct StreamArgs {
 /// The time limit for an event to reach the subscriber.
 const EVENT_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Runs the command.
 pub(crate) async fn run(program: &dyn Program, args: StreamArgs) -> anyhow::Result<()> {
     let time = args.load.time()?;
     ensure!(args.events > 0, "`--events` must be greater than 0");

@@ -44,7 +44,6 @@ const TENANT_LIMIT: i64 = 2;
 const BATCH: usize = 1_000;
 const BACKLOG_JOB_TIME: Duration = Duration::from_millis(10);
 
-/// Runs the command.
 pub(crate) async fn run(program: &dyn Program, mut args: TenantsArgs) -> anyhow::Result<()> {
     let time = Duration::try_from_secs_f64(args.seconds).context("`--seconds` is too large")?;
     ensure!(
@@ -149,7 +148,8 @@ impl Product {
 
     /// Times the jobs of the tenants after the first, one after the other, while a worker serves all queues.
     async fn time_starts(&self, time: Duration) -> anyhow::Result<Latencies> {
-        let (started, stop) = (Notify::new(), CancellationToken::new());
+        let started = Notify::new();
+        let stop = CancellationToken::new();
         let busy_tenant = Some(self.tenant(0));
         let handler = async |job: &Attempt| {
             if job.tenant == busy_tenant {

@@ -1,8 +1,7 @@
 //! `esker bench wake`: the latency of a wake in another process, and the processor time of idle listeners.
 //!
-//! `Store::notify` sends a notification on a named channel. Each listener of that channel, in any process, then gets a
-//! *wake*: a hint to read again, which may be lost or repeated. For the latency, this program starts itself with
-//! `--listen`. That process prints the time of each wake, on a clock that both processes share.
+//! For the latency, this program starts itself with `--listen`. That process prints the time of
+//! each wake, on a clock that both processes share.
 
 use std::{io::Write as _, path::PathBuf, process::Stdio, time::Duration};
 
@@ -50,7 +49,6 @@ pub(crate) struct WakeArgs {
 const PAUSES: [Duration; 2] = [Duration::from_micros(5_300), Duration::from_micros(8_700)];
 const WAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs the command.
 pub(crate) async fn run(program: &dyn Program, args: WakeArgs) -> anyhow::Result<()> {
     let time = Duration::try_from_secs_f64(args.seconds).context("`--seconds` is out of range")?;
     let measured = MeasuredStore::open(program).await?;

@@ -17,11 +17,11 @@ pub(crate) struct Zlib {
 
 impl Zlib {
     pub(crate) fn new() -> Self {
+        let zlib_header = false;
         Self {
-            // Level 2 is the lowest that writes the same kind of blocks as a browser. `false` means raw deflate,
-            // without a zlib header.
-            deflater: Compress::new(Compression::new(2), false),
-            inflater: Decompress::new(false),
+            // Level 2 is the lowest that writes the same kind of blocks as a browser.
+            deflater: Compress::new(Compression::new(2), zlib_header),
+            inflater: Decompress::new(zlib_header),
         }
     }
 

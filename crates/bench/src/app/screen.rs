@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::{
     client::{Reply, Socket, after},
-    holdings::{ARTICLE, CorpusSummary, skewed},
+    corpus_summary::{ARTICLE, CorpusSummary, skewed},
     random::Random,
 };
 
@@ -36,25 +36,22 @@ struct Screen<'s> {
     socket: &'s mut Socket,
     /// The screen's number. Its subscription ids have the form `NUMBER:INDEX`.
     number: usize,
-    /// The number of subscriptions that were opened.
-    subscriptions: usize,
-    /// The number of subscriptions that have had their `EOSE`.
-    answered: usize,
+    opened_subscriptions: usize,
+    subscriptions_with_eose: usize,
     events: u64,
 }
 
 impl User {
-    /// Makes a random user, who follows 50 to 800 authors, preferably busy ones. `holdings` summarizes the corpus, the
-    /// events that the relay was loaded with.
-    pub(super) fn new(holdings: &CorpusSummary, random: &mut Random) -> Self {
-        let own = [holdings.authors[random.below(holdings.authors.len())].to_string()];
+    /// Makes a random user, who follows 50 to 800 authors, preferably busy ones.
+    pub(super) fn new(corpus_summary: &CorpusSummary, random: &mut Random) -> Self {
+        let own = [corpus_summary.authors[random.below(corpus_summary.authors.len())].to_string()];
         let follows = random.range(50, 801);
         let mut feed = json!({
-            "authors": skewed(random, &holdings.authors, follows), "kinds": [1, 6, 16, 20, 1111, ARTICLE], "limit": 100,
+            "authors": skewed(random, &corpus_summary.authors, follows), "kinds": [1, 6, 16, 20, 1111, ARTICLE], "limit": 100,
         });
         // Half of the users have scrolled back in their feed.
         if random.percent(50) {
-            feed["until"] = holdings.recent_time(random).into();
+            feed["until"] = corpus_summary.recent_time(random).into();
         }
         Self {
             lists: json!({ "authors": own, "kinds": [0, 3, 10_000, 10_002] }).to_string(),
@@ -69,8 +66,8 @@ impl User {
         let mut screen = Screen {
             socket,
             number,
-            subscriptions: 0,
-            answered: 0,
+            opened_subscriptions: 0,
+            subscriptions_with_eose: 0,
             events: 0,
         };
         screen.subscribe(self.lists.as_bytes());
@@ -119,21 +116,21 @@ impl FeedContents {
 impl Screen<'_> {
     /// Queues a `REQ`, which the next `read` sends.
     fn subscribe(&mut self, filter: &[u8]) {
-        let start = format!("[\"REQ\",\"{}:{}\",", self.number, self.subscriptions);
+        let start = format!("[\"REQ\",\"{}:{}\",", self.number, self.opened_subscriptions);
         self.socket.queue(&[start.as_bytes(), filter, b"]"]);
-        self.subscriptions += 1;
+        self.opened_subscriptions += 1;
     }
 
     /// Reads the stored events of the new subscriptions.
     async fn read(&mut self, mut take: impl FnMut(&[u8]) -> anyhow::Result<()>) -> anyhow::Result<()> {
-        while self.answered < self.subscriptions {
+        while self.subscriptions_with_eose < self.opened_subscriptions {
             let message = self.socket.answer("EOSE").await?;
             match Reply::of(message) {
                 Reply::Event => {
                     self.events += 1;
                     take(message)?;
                 }
-                Reply::Eose => self.answered += 1,
+                Reply::Eose => self.subscriptions_with_eose += 1,
                 // Some relays confirm a CLOSE.
                 _ if is_closed_before(message, self.number) => {}
                 _ => bail!(
@@ -147,7 +144,7 @@ impl Screen<'_> {
 
     /// Queues the end of the subscriptions, and returns the number of events.
     fn close(self) -> u64 {
-        for subscription in 0..self.subscriptions {
+        for subscription in 0..self.opened_subscriptions {
             let message = format!("[\"CLOSE\",\"{}:{subscription}\"]", self.number);
             self.socket.queue(&[message.as_bytes()]);
         }

@@ -43,7 +43,6 @@ pub(crate) enum Attack {
     Vanish,
 }
 
-/// The size of a large message, in bytes.
 const LARGE_MESSAGE_BYTES: usize = 1 << 20;
 
 impl Attack {
@@ -242,8 +241,8 @@ fn messages<T: AsRef<[u8]>>(texts: impl IntoIterator<Item = T>) -> Vec<u8> {
 /// Compresses a message as RFC 7692 says.
 fn deflate(message: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(message.len());
-    // `false` omits the zlib header.
-    Compress::new(Compression::best(), false)
+    let zlib_header = false;
+    Compress::new(Compression::best(), zlib_header)
         .compress_vec(message, &mut bytes, FlushCompress::Sync)
         .expect("the output has space");
     // The RFC leaves out the four bytes `00 00 FF FF` that end each flush.

@@ -41,7 +41,6 @@ pub(crate) struct BanArgs {
     out: Option<PathBuf>,
 }
 
-/// Runs the command.
 pub(crate) async fn run(program: &dyn Program, args: BanArgs) -> anyhow::Result<()> {
     let relay = Relay::start(program, &Target { url: None, out: None }, &[], None).await?;
     let author = Keys::from_seed(fastrand::u64(..));
@@ -56,8 +55,10 @@ pub(crate) async fn run(program: &dyn Program, args: BanArgs) -> anyhow::Result<
         let running = Arc::new(());
         let began = Instant::now();
         let watched = Arc::downgrade(&running);
-        // `false` leaves out the requests for `/healthz`.
-        let visiting = visit(relay.url.clone(), false, move || watched.strong_count() > 0)?;
+        let has_health_page = false;
+        let visiting = visit(relay.url.clone(), has_health_page, move || {
+            watched.strong_count() > 0
+        })?;
 
         if phase == "idle" {
             tokio::time::sleep(IDLE).await;

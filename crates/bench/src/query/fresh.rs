@@ -1,8 +1,7 @@
 //! `esker bench query --fresh`: compares relays on filters that are sent only once.
 //!
-//! A filter that is sent only once cannot be answered from a cache of its earlier result. A *shape* is one kind of
-//! query, such as a feed of 100 authors, with many filters of that kind. The first relay is the baseline for the
-//! others.
+//! A filter that is sent only once cannot be answered from a cache of its earlier result. The first
+//! relay is the baseline for the others.
 
 use std::collections::HashSet;
 

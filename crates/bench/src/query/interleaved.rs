@@ -1,8 +1,8 @@
 //! Sends one kind of query to relays in interleaved rounds, so that a change in the machine's speed affects all alike.
 //!
-//! A `Shape` is one kind of query with its filters. Its measurement has three phases: each filter once, repeated
-//! filters on one connection, and repeated filters on many. Each phase is split into rounds, and every relay runs a
-//! round before any relay runs the next.
+//! The measurement of a [`Shape`] has three phases: each filter once, repeated filters on one
+//! connection, and repeated filters on many. Each phase is split into rounds, and every relay runs
+//! a round before any relay runs the next.
 
 use std::{
     sync::{
@@ -23,8 +23,7 @@ use crate::{
     shapes::{Request, Shape},
 };
 
-/// The number of rounds into which each measurement is split.
-const ROUNDS: u32 = 8;
+const ROUNDS_PER_PHASE: u32 = 8;
 
 /// Measures each relay, until its first error. `time` is the duration of each of the two timed phases, per relay.
 pub(super) async fn measure(
@@ -41,14 +40,17 @@ pub(super) async fn measure(
     // The first rounds send each filter once, so that all timed rounds find warm caches.
     let firsts = shape
         .filters
-        .chunks(shape.filters.len().div_ceil(ROUNDS as usize).max(1));
+        .chunks(shape.filters.len().div_ceil(ROUNDS_PER_PHASE as usize).max(1));
     // Each timed round ends at a cumulative time, so a round that overruns shortens the next.
-    let ends = (1..=ROUNDS).map(|number| time / ROUNDS * number);
+    let ends = (1..=ROUNDS_PER_PHASE).map(|number| time / ROUNDS_PER_PHASE * number);
 
     for round in firsts
         .map(QueryRound::First)
         .chain(ends.clone().map(QueryRound::Alone))
-        .chain(ends.map(|end| QueryRound::Together(end, args.connections)))
+        .chain(ends.map(|end| QueryRound::Together {
+            end,
+            connections: args.connections,
+        }))
     {
         for relay in &mut relays {
             if let Ok(measurement) = relay
@@ -82,7 +84,7 @@ enum QueryRound<'s> {
     /// Queries on one connection, until all such rounds add up to this time.
     Alone(Duration),
     /// Like `Alone`, but on this number of concurrent connections.
-    Together(Duration, usize),
+    Together { end: Duration, connections: usize },
 }
 
 /// One relay's connections and results.
@@ -90,12 +92,10 @@ struct RelayMeasurement {
     url: String,
     shape: Arc<Shape>,
     is_browser: bool,
-    /// The total bytes on the wire up to the end of the `First` rounds.
-    received: u64,
+    first_phase_wire_bytes: u64,
     sockets: Vec<Socket>,
-    /// The index of the next filter, which all connections share.
-    next: Arc<AtomicUsize>,
-    /// The totals of the `First` rounds. `alone` and `together` have those of the other two kinds.
+    /// Shared by all connections.
+    next_filter: Arc<AtomicUsize>,
     first: QueryTotals,
     alone: QueryTotals,
     together: QueryTotals,
@@ -107,18 +107,17 @@ impl RelayMeasurement {
             url: url.to_owned(),
             shape: Arc::clone(shape),
             is_browser,
-            received: 0,
+            first_phase_wire_bytes: 0,
             sockets: Vec::new(),
-            next: Arc::default(),
+            next_filter: Arc::default(),
             first: QueryTotals::default(),
             alone: QueryTotals::default(),
             together: QueryTotals::default(),
         }
     }
 
-    /// Runs one round, and adds its results to the totals of its kind.
     async fn run(&mut self, round: QueryRound<'_>) -> anyhow::Result<()> {
-        let connections = if let QueryRound::Together(_, connections) = round {
+        let connections = if let QueryRound::Together { connections, .. } = round {
             connections
         } else {
             1
@@ -132,14 +131,14 @@ impl RelayMeasurement {
                 for filter in filters {
                     self.first.ask(&mut self.sockets[0], &self.shape, filter).await?;
                 }
-                self.received = self.sockets[0].received;
+                self.first_phase_wire_bytes = self.sockets[0].received;
                 return Ok(());
             }
             QueryRound::Alone(end) => (&mut self.alone, end),
-            QueryRound::Together(end, _) => (&mut self.together, end),
+            QueryRound::Together { end, .. } => (&mut self.together, end),
         };
         // Skip the round if earlier ones have used up its time.
-        let Some(time) = end.checked_sub(total.took) else {
+        let Some(time) = end.checked_sub(total.total_round_time) else {
             return Ok(());
         };
 
@@ -147,12 +146,13 @@ impl RelayMeasurement {
         let mut tasks = JoinSet::new();
         for mut socket in self.sockets.drain(..) {
             let shape = Arc::clone(&self.shape);
-            let next = Arc::clone(&self.next);
+            let next_filter = Arc::clone(&self.next_filter);
             tasks.spawn(async move {
                 let mut tally = QueryTotals::default();
                 // Each connection sends at least one query, even if the time is already up.
                 while tally.queries == 0 || began.elapsed() < time {
-                    let filter = &shape.filters[next.fetch_add(1, Ordering::Relaxed) % shape.filters.len()];
+                    let filter =
+                        &shape.filters[next_filter.fetch_add(1, Ordering::Relaxed) % shape.filters.len()];
                     tally.ask(&mut socket, &shape, filter).await?;
                 }
                 anyhow::Ok((socket, tally))
@@ -165,9 +165,9 @@ impl RelayMeasurement {
             total.latencies.extend(tally.latencies);
             total.queries += tally.queries;
             total.events += tally.events;
-            total.bytes += tally.bytes;
+            total.uncompressed_bytes += tally.uncompressed_bytes;
         }
-        total.took += began.elapsed();
+        total.total_round_time += began.elapsed();
         Ok(())
     }
 
@@ -176,17 +176,17 @@ impl RelayMeasurement {
             mut first,
             mut alone,
             together,
-            received,
+            first_phase_wire_bytes,
             ..
         } = self;
         Figures {
             events: measure::per(alone.events, alone.queries),
-            kib: measure::per(alone.bytes / 1024, alone.queries),
-            wire_kib: measure::per(received, first.queries * 1024),
+            kib: measure::per(alone.uncompressed_bytes / 1024, alone.queries),
+            wire_kib: measure::per(first_phase_wire_bytes, first.queries * 1024),
             first_p50_ms: first.latencies.percentile(50.0),
             p50_ms: alone.latencies.percentile(50.0),
             p99_ms: alone.latencies.percentile(99.0),
-            queries_per_second: measure::rate(together.queries, together.took),
+            queries_per_second: measure::rate(together.queries, together.total_round_time),
         }
     }
 }
@@ -197,14 +197,12 @@ pub(super) struct QueryTotals {
     pub(super) latencies: Latencies,
     pub(super) queries: u64,
     pub(super) events: u64,
-    /// The size of the answers without compression.
-    bytes: u64,
-    /// The total duration of the timed rounds.
-    took: Duration,
+    uncompressed_bytes: u64,
+    total_round_time: Duration,
 }
 
 /// A Negentropy message with a wrong fingerprint of all events. The relay answers with the fingerprints of subranges.
-const FINGERPRINT: &str = "6100000100000000000000000000000000000000";
+const WRONG_FINGERPRINT: &str = "6100000100000000000000000000000000000000";
 
 impl QueryTotals {
     /// Sends a filter in the shape's type of request, awaits the answer, and adds it to the totals.
@@ -242,7 +240,7 @@ impl QueryTotals {
     /// Begins a reconciliation and awaits the first answer.
     async fn reconcile(&mut self, socket: &mut Socket, filter: &str) -> anyhow::Result<()> {
         let began = Instant::now();
-        let message = format!("[\"NEG-OPEN\",\"q\",{filter},\"{FINGERPRINT}\"]");
+        let message = format!("[\"NEG-OPEN\",\"q\",{filter},\"{WRONG_FINGERPRINT}\"]");
         socket.send(&[message.as_bytes()]).await?;
         let answer = socket.answer("NEG-MSG").await?;
         ensure!(
@@ -250,7 +248,7 @@ impl QueryTotals {
             "the relay answered a NEG-OPEN with {}",
             String::from_utf8_lossy(answer)
         );
-        self.bytes += answer.len() as u64;
+        self.uncompressed_bytes += answer.len() as u64;
         self.latencies.push(began.elapsed());
         self.queries += 1;
         socket.queue(&[b"[\"NEG-CLOSE\",\"q\"]"]);
@@ -282,7 +280,7 @@ impl QueryTotals {
             .await?;
         loop {
             let message = socket.answer("EOSE").await?;
-            self.bytes += message.len() as u64;
+            self.uncompressed_bytes += message.len() as u64;
             match Reply::of(message) {
                 Reply::Event => self.events += 1,
                 Reply::Eose => break,

@@ -1,6 +1,4 @@
 //! The authors, notes and tags of a corpus, from which the benchmarks make their filters.
-//!
-//! A *corpus* is a file of Nostr events, one JSON object in each line, which the measured relay also stores.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -40,8 +38,8 @@ pub(crate) struct CorpusSummary {
     pub(crate) ids: Vec<EventId>,
     /// The author and the `d` tag of each article.
     pub(crate) articles: Vec<(PublicKey, String)>,
-    /// The times of the oldest and the newest note.
-    times: (i64, i64),
+    oldest_post_time: i64,
+    newest_post_time: i64,
 }
 
 /// Picks up to `count` different values, the first ones more often than the last.
@@ -77,7 +75,7 @@ impl CorpusSummary {
         let mut authors: HashMap<PublicKey, u64> = HashMap::new();
         // The time and the author of each note and repost.
         let mut posts = Vec::new();
-        // For each of the tag names `e`, `p` and `t`, how often each value occurs in notes.
+        // How often each value of the tags `e`, `p` and `t` occurs in notes.
         let mut values: HashMap<char, HashMap<String, u64>> = HashMap::new();
         let mut words: HashMap<String, u64> = HashMap::new();
         let mut ids = Vec::new();
@@ -135,7 +133,6 @@ impl CorpusSummary {
         let mut busiest = |name| by_count(values.remove(&name).unwrap_or_default());
         let authors = by_count(authors);
 
-        // An author is silent if none of the newest tenth of the posts is theirs.
         posts.sort_unstable();
         let newest = posts[posts.len() - posts.len() / 10..].iter();
         let writing: HashSet<PublicKey> = newest.map(|(_, author)| *author).collect();
@@ -150,14 +147,15 @@ impl CorpusSummary {
             words: by_count(words),
             ids,
             articles,
-            times: (posts[0].0, posts[posts.len() - 1].0),
+            oldest_post_time: posts[0].0,
+            newest_post_time: posts[posts.len() - 1].0,
         })
     }
 
     /// A time in the last half year of the corpus.
     pub(crate) fn recent_time(&self, random: &mut Random) -> i64 {
-        let (oldest, newest) = self.times;
-        let span = newest.saturating_sub(oldest).min(HALF_A_YEAR) + 1;
+        let newest = self.newest_post_time;
+        let span = newest.saturating_sub(self.oldest_post_time).min(HALF_A_YEAR) + 1;
         // The shift clears the sign bit, so that the remainder is not negative.
         newest - (random.next() >> 1).cast_signed() % span
     }
