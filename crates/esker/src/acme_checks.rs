@@ -2,9 +2,6 @@
 //! (RELAY-193).
 //!
 //! They are only warnings, because a private authority or a forwarded port can make such a configuration work.
-//!
-//! With `tls.acme`, the relay gets its certificate by itself, through the ACME protocol. A `Finding` is one line of the
-//! report of `esker doctor`: what was found, and a remedy.
 
 use esker_jobs::commands::doctor::{Check, Finding};
 
@@ -21,8 +18,7 @@ pub(crate) fn findings(config: &Config) -> Vec<Finding> {
         .collect()
 }
 
-/// Prints the findings to standard error.
-pub(crate) fn warn(config: &Config) {
+pub(crate) fn print_warnings(config: &Config) {
     for finding in findings(config) {
         eprintln!(
             "warning: {}; {}",

@@ -1,64 +1,47 @@
 //! The parts that all commands on a relay's settings share: opening the store, and reporting a change (RELAY-44).
 //!
-//! A *change* is one numbered edit of the settings by an operator, such as a ban. It is in force once it is stored. Its
-//! *entry* is its target, such as a public key, and its `Subject` is the kind of that target. `Listed` is a change as
-//! the history lists it, with its number and its effect.
-//!
-//! Hiding, restoring or deleting the events that a change affects takes longer, and is called *carrying it out*. One
-//! elected process, the *leader*, does that. If no relay leads, the command becomes the leader itself.
-//!
-//! A store has two components: the events, and the *coordination* store, which holds the relay's settings beside queues
-//! and locks. A *job database* has only the latter. `Access` says whether a command reads, changes or may create the
-//! store, and `Purpose` which components it opens.
-//!
-//! A *room* is a NIP-29 group, whose state is stored as events called *records*.
+//! A change is in force once it is stored. Hiding, restoring or deleting the events that it affects
+//! takes longer, and is called *carrying it out*. The leader does that. If no relay leads, the
+//! command becomes the leader itself.
 
-use std::{fmt::Write as _, sync::Arc, time::Duration};
+mod describe;
+
+use std::{sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use esker_events_api::{EventStore, Options, audience::held};
 use esker_events_memory::MemoryStore;
-use esker_nostr::{Filter, nip19};
-use esker_relay::internal::{
-    Administration, Change, ChangeError, Effect, Listed, Operator, ROOM_RECORD, Readership, Relay, Subject,
-    author, event, events_and_files,
-};
-use esker_support::format::counted;
-use serde_json::json;
+use esker_nostr::Filter;
+use esker_relay::internal::{Administration, Change, ChangeError, ROOM_RECORD, Readership, Relay, Subject};
 
+pub(crate) use self::describe::{entry_of, events, sentence, shown, to_json, with_files};
 use crate::{
     commands::serve::policies,
     config::Config,
     context::Context,
     exit::{Exit, Usage},
-    output::{self, printable},
+    output,
     store::{self, Access, OpenStore, Purpose, jobs_only::JobDatabase},
-    table,
 };
 
-/// The time after which a command says what it waits for.
 const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(10);
 
 /// The error for a change that newer ones have pushed out of the history.
-const UNLISTED: &str = "the change is no longer listed";
+const NO_LONGER_LISTED: &str = "the change is no longer listed";
 
 /// The settings of the configured store, as a command sees them.
 pub(crate) struct Settings {
     /// Reads and changes the settings directly in the store, whether or not a relay is running.
     pub(crate) relay: Administration,
-    /// Print JSON instead of text.
     pub(crate) json: bool,
 }
 
-/// True if the configuration or the store has rooms, or the store has a *held* reply: one that is hidden because its
-/// missing parent may belong to a private room.
+/// True if the configuration or the store has rooms, or the store has a held reply.
 pub(crate) async fn has_rooms(config: &Config, events: &dyn EventStore) -> anyhow::Result<bool> {
-    // The count stops at 1, which is enough.
-    Ok(config.rooms.enabled || has_records(events).await? || held::count(events, 1).await? > 0)
+    Ok(config.rooms.enabled || has_room_records(events).await? || held::count(events, 1).await? > 0)
 }
 
-/// True if the store has any record of a room.
-pub(crate) async fn has_records(events: &dyn EventStore) -> anyhow::Result<bool> {
+pub(crate) async fn has_room_records(events: &dyn EventStore) -> anyhow::Result<bool> {
     let filter = Filter::default().kinds([ROOM_RECORD]).limit(1);
     if !events.query([filter].into()).await?.is_empty() {
         return Ok(true);
@@ -102,7 +85,7 @@ pub(crate) async fn readership(config: &Config, events: &Arc<dyn EventStore>) ->
         .and_then(|store| store.coordination().ok().cloned());
 
     // A store that is too damaged to answer is assumed to have rooms.
-    let may_have_rooms = has_records(&**events).await.unwrap_or(true);
+    let may_have_rooms = has_room_records(&**events).await.unwrap_or(true);
     let readership = Readership::load(events, coordination, policies::setup(config), may_have_rooms).await;
     if let Some(store) = settings {
         store.close().await;
@@ -110,8 +93,6 @@ pub(crate) async fn readership(config: &Config, events: &Arc<dyn EventStore>) ->
     readership
 }
 
-/// Bundles the components of an open store with the configured rules, for commands that work on a relay without running
-/// it.
 pub(crate) fn relay(config: &Config, store: &OpenStore) -> anyhow::Result<Relay> {
     Ok(Relay(
         Arc::clone(store.events()),
@@ -120,27 +101,27 @@ pub(crate) fn relay(config: &Config, store: &OpenStore) -> anyhow::Result<Relay>
     ))
 }
 
-/// Chooses the access for a change that may be a relay's first, and so may have to create the store.
+/// Chooses the access for a change that may be a relay's first, and so may have to create the
+/// store.
 ///
-/// A refused command must leave no new store behind (RELAY-80). So `trial` first makes the change on an empty store in
-/// memory. The result is `Access::Announce`, which creates a missing store and says so, or `Access::Change`, which
-/// needs an existing one.
-pub(crate) async fn access_after(
+/// A refused command must leave no new store behind (RELAY-80). So `trial` first makes the change
+/// on an empty store in memory.
+pub(crate) async fn access_after_trial(
     config: &Config,
     trial: impl AsyncFnOnce(&Administration) -> anyhow::Result<()>,
 ) -> anyhow::Result<Access> {
     let file = store::file(config);
-    let is_jobs_only = JobDatabase::find(config, &store::configured(config)?)
+    let is_job_database = JobDatabase::find(config, &store::configured(config)?)
         .await?
         .is_some();
 
     // The relay's file exists, so nothing will be created and no trial is needed.
-    if !is_jobs_only && file.as_ref().is_some_and(|file| file.exists()) {
+    if !is_job_database && file.as_ref().is_some_and(|file| file.exists()) {
         return Ok(Access::Announce);
     }
     // The relative path names an existing store when it is resolved from the configuration's folder. The user probably
     // means that store, so a second one must not be created in the working folder.
-    if !is_jobs_only && store::another(config).is_some() {
+    if !is_job_database && store::probably_meant_file(config).is_some() {
         return Ok(Access::Change);
     }
 
@@ -150,7 +131,7 @@ pub(crate) async fn access_after(
     // A store without a file, such as one on PostgreSQL, may exist and accept what the empty one has refused.
     match (trial(&empty).await, file) {
         (Ok(()), _) => Ok(Access::Announce),
-        (Err(error), _) if is_jobs_only => Err(error),
+        (Err(error), _) if is_job_database => Err(error),
         (Err(_), None) => Ok(Access::Change),
         (Err(error), Some(file)) => {
             let text = format!(
@@ -176,12 +157,12 @@ pub(crate) async fn run(
     work: impl AsyncFnOnce(&Settings) -> anyhow::Result<()>,
 ) -> anyhow::Result<Exit> {
     let store = store::open_settings(&context.config, access).await?;
-    run_on(context, store, work).await
+    run_and_close(context, store, work).await
 }
 
 /// Like [`run`], for work on existing rooms or invites. A job database has none, and looking for them would create a
-/// signing key for the relay in it. So an empty relay in memory answers in its place.
-pub(crate) async fn run_on_community(
+/// signing key for the relay in it. So an empty relay in memory takes its place.
+pub(crate) async fn run_on_existing_community(
     context: &Context,
     access: Access,
     work: impl AsyncFnOnce(&Settings) -> anyhow::Result<()>,
@@ -191,11 +172,10 @@ pub(crate) async fn run_on_community(
         Some(_) => store::jobs_only::empty_relay(config).await?,
         None => store::open(config, Purpose::Administration, access).await?,
     };
-    run_on(context, store, work).await
+    run_and_close(context, store, work).await
 }
 
-/// Runs `work` on the settings of an open store, and closes the store afterwards.
-async fn run_on(
+async fn run_and_close(
     context: &Context,
     store: OpenStore,
     work: impl AsyncFnOnce(&Settings) -> anyhow::Result<()>,
@@ -235,15 +215,15 @@ impl Settings {
 
     /// Like [`report`](Self::report), for several changes. `numbers` must have the oldest first.
     pub(crate) async fn report_all(&self, numbers: &[i64]) -> anyhow::Result<()> {
-        self.carry_out(*numbers.last().context(UNLISTED)?).await?;
+        self.carry_out(*numbers.last().context(NO_LONGER_LISTED)?).await?;
 
         for number in numbers {
-            let made = self.relay.change_at(*number).context(UNLISTED)?;
+            let listed = self.relay.change_at(*number).context(NO_LONGER_LISTED)?;
             // A change that waits for free space has not recorded its files yet.
-            let files = if made.is_deferred {
-                self.relay.count_files(&made.change).await?
+            let files = if listed.is_deferred {
+                self.relay.count_files(&listed.change).await?
             } else {
-                made.files
+                listed.files
             };
             self.print(*number, files)?;
         }
@@ -294,121 +274,18 @@ impl Settings {
         Ok(items.iter().map(to_line).try_for_each(output::line)?)
     }
 
-    /// Prints a change. `files` is the number of uploaded files that it has affected.
     pub(crate) fn print(&self, number: i64, files: u64) -> anyhow::Result<()> {
-        let made = &self.relay.change_at(number).context(UNLISTED)?;
-        let text = format!("change {number}: {}", sentence(made, files));
-        Ok(output::result(self.json, with_files(to_json(made), files), text)?)
+        let listed = &self.relay.change_at(number).context(NO_LONGER_LISTED)?;
+        let text = format!("change {number}: {}", sentence(listed, files));
+        Ok(output::result(
+            self.json,
+            with_files(to_json(listed), files),
+            text,
+        )?)
     }
 }
 
-/// Prints a list as a JSON array.
 pub(crate) fn print_array(objects: impl Iterator<Item = serde_json::Value>) -> anyhow::Result<()> {
     let array: serde_json::Value = objects.collect();
     Ok(output::line(format_args!("{array:#}"))?)
-}
-
-/// Formats the entry of a change as people write it, such as `npub1…` for an author.
-pub(crate) fn shown(subject: Subject, entry: &str) -> String {
-    // `author` and `event` parse the entry as a public key and as an event id. The entry of a right is `HOLDER RIGHT`,
-    // and that of `Quarantine` is the number of the change that hid the events.
-    match (subject, author(entry), event(entry), entry.split_once(' ')) {
-        (Subject::Author, Ok(key), ..) => nip19::npub(key),
-        (Subject::Event, _, Ok(id), _) => nip19::note(id),
-        (Subject::Right, .., Some((holder, right))) => {
-            format!("{} to {}", printable(right), shown(Subject::Author, holder))
-        }
-        (Subject::Kind | Subject::Role | Subject::Word, ..) => {
-            format!("{} {}", subject.name(), printable(entry))
-        }
-        (Subject::Relay, ..) => format!("the relay's {entry}"),
-        (Subject::Quarantine, ..) => format!("the events of change {entry}"),
-        _ => printable(entry),
-    }
-}
-
-/// A count with its noun, such as `2 events`.
-pub(crate) fn events(count: u64) -> String {
-    counted(count, "event")
-}
-
-/// Like [`shown`], but names an uploaded file as such. A file is banned like an event, by its hash.
-pub(crate) fn entry_of(change: &Change, files: u64) -> String {
-    match change.subject {
-        Subject::Event if files > 0 => format!("the file {}", change.entry),
-        subject => shown(subject, &change.entry),
-    }
-}
-
-/// Adds the number of files to an object, if there are any.
-pub(crate) fn with_files(mut object: serde_json::Value, files: u64) -> serde_json::Value {
-    if files > 0 {
-        object["files"] = files.into();
-    }
-    object
-}
-
-/// The word for what a change does to events.
-fn effect(made: &Listed) -> Option<&'static str> {
-    made.effect.map(|effect| match effect {
-        Effect::Hide(_) => "hidden",
-        Effect::Restore(_) => "restored",
-        Effect::Purge(_) => "deleted",
-    })
-}
-
-/// Describes a change in one sentence. `files` is the number of uploaded files that it has affected.
-pub(crate) fn sentence(made: &Listed, files: u64) -> String {
-    let mut sentence = format!("{} {}", made.verb, entry_of(&made.change, files));
-    if made.change.subject == Subject::Right && made.change.value.is_none() {
-        // A right without a value is revoked, so `shown`'s "RIGHT to HOLDER" becomes "RIGHT from HOLDER".
-        sentence = sentence.replacen(" to ", " from ", 1);
-    }
-    if let Some(until) = made.until {
-        let _ = write!(sentence, " until {}", table::time(until));
-    }
-    if let Some(value) = &made.change.value
-        && !value.text().is_empty()
-    {
-        let _ = write!(sentence, " ({})", printable(value.text()));
-    }
-
-    // `events` is `None` until the change is carried out. A deferred change waits for free space in the store.
-    let _ = match (effect(made), made.events) {
-        (Some("restored"), _) if made.is_deferred => {
-            write!(sentence, "; the store is full, so its events come back later")
-        }
-        (Some(effect), Some(count)) if made.is_deferred => write!(
-            sentence,
-            "; {} {effect}; the store is full, and `esker purge {}` frees their space",
-            events_and_files(count, files),
-            made.number
-        ),
-        (Some(effect), Some(count)) => write!(sentence, "; {} {effect}", events_and_files(count, files)),
-        (Some(effect), None) => write!(sentence, "; events are still being {effect}"),
-        (None, _) => Ok(()),
-    };
-    sentence
-}
-
-/// Describes a change as a JSON object. `action` is the number of the first change that the operator made in the same
-/// step.
-pub(crate) fn to_json(made: &Listed) -> serde_json::Value {
-    json!({
-        "change": made.number,
-        "action": made.action,
-        "at": made.at,
-        "by": match made.by {
-            Operator::Key(key) => Some(key.to_string()),
-            Operator::Local => None,
-        },
-        "subject": made.change.subject,
-        "entry": made.change.entry,
-        "value": made.change.value,
-        "until": made.until,
-        "effect": effect(made),
-        "events": made.events,
-        "undoable": made.is_undoable,
-        "deferred": made.is_deferred,
-    })
 }

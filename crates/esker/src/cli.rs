@@ -15,7 +15,7 @@ use crate::{
         export, follow, import, import_config, init, invite, prune, query, reindex, restore, role, room,
         rotate, serve, stats, sync, versions,
     },
-    config::{Config, Sources, sections::LogFormat},
+    config::{Config, KeyFlag, Sources, sections::LogFormat},
     context::Context,
     exit::{self, Exit},
     interrupt::Interrupt,
@@ -150,9 +150,12 @@ impl Cli {
             return completions::run(args, definition());
         }
 
-        // Flags that override a configuration key, each as the flag's name, the key and the value.
         let mut flags = Vec::new();
-        flags.extend(global.store.map(|value| ("--store".to_owned(), "store", value)));
+        flags.extend(global.store.map(|value| KeyFlag {
+            flag: "--store".to_owned(),
+            key: "store",
+            value,
+        }));
         if let Command::Serve(args) = &command {
             flags.extend(args.flags());
         }
@@ -188,7 +191,7 @@ impl Cli {
             &command.log_levels(&config),
             matches!(config.log.format, LogFormat::Json),
         )?;
-        store::warn_of_another(&config);
+        store::warn_of_wrong_folder(&config);
 
         let running = async {
             let context = Context {

@@ -3,10 +3,6 @@
 //!
 //! - [`keys`] declares every key, and [`sections`] has the macro for that.
 //! - [`Values`] holds a valid value for each key by its name. Files, variables and flags are read into it.
-//! - [`Config`] has the same values as typed fields, which the commands use.
-//!
-//! A key is *chosen* if anything but Esker's default sets it. "The service" is the systemd service of the installed
-//! package. A command that the user `root` runs can use the service's configuration too.
 
 mod checks;
 mod conflicts;
@@ -14,14 +10,16 @@ mod fields;
 mod file;
 mod foreign;
 mod keys;
+mod problems;
 mod render;
 pub(crate) mod sections;
 mod spelling;
 mod values;
+mod variables;
 
 pub(crate) use foreign::translate;
 pub(crate) use keys::is_reloaded;
-pub(crate) use render::reference;
+pub(crate) use render::{ListedKey, reference};
 
 use std::{
     env, fmt,
@@ -31,15 +29,10 @@ use std::{
 
 use anyhow::Context as _;
 use esker_events_api::Indexes;
-use keys::Key;
+use problems::Problems;
 use values::Values;
 
-use crate::{
-    exit::Usage,
-    public_url::PublicUrl,
-    store,
-    suggestion::{did_you_mean, nearest},
-};
+use crate::{exit::Usage, public_url::PublicUrl, store};
 
 /// The value of a key.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
@@ -74,8 +67,7 @@ pub(crate) enum Origin {
 pub(crate) struct Sources {
     /// The file that the user names.
     pub(crate) file: Option<PathBuf>,
-    /// Triples of flag, key and value.
-    pub(crate) flags: Vec<(String, &'static str, String)>,
+    pub(crate) flags: Vec<KeyFlag>,
     /// The `KEY=VALUE` arguments of `--set`.
     pub(crate) sets: Vec<String>,
     /// True if `ESKER_*` variables are ignored, for example because they belong to another relay of this process.
@@ -84,10 +76,18 @@ pub(crate) struct Sources {
     pub(crate) service_folder: Option<PathBuf>,
 }
 
+/// A flag that sets a key, such as `--listen`.
+#[derive(Debug, Clone)]
+pub(crate) struct KeyFlag {
+    pub(crate) flag: String,
+    pub(crate) key: &'static str,
+    pub(crate) value: String,
+}
+
 impl Sources {
     /// True if the command line names a store.
     pub(crate) fn sets_store(&self) -> bool {
-        let flags = self.flags.iter().map(|(_, key, _)| *key);
+        let flags = self.flags.iter().map(|flag| flag.key);
         let sets = self.sets.iter().filter_map(|set| set.split('=').next());
         flags.chain(sets).any(|key| key.trim() == "store")
     }
@@ -152,15 +152,10 @@ pub(crate) struct Config {
     values: Values,
 }
 
-/// All errors of a configuration, so that the user can correct them at once.
-#[derive(Debug, Default)]
-struct Problems(Vec<String>);
-
 impl Config {
     /// Fills the typed fields from values that have passed the checks of their keys.
     fn new(mut values: Values) -> Self {
-        values.complete();
-        // Going through JSON lets serde fill the section structs by their field names.
+        values.set_dependent_defaults();
         let fields = serde_json::from_value(values.to_fields());
         Self {
             origins: Origins::of(&values),
@@ -191,7 +186,7 @@ impl Config {
             &mut problems,
         );
 
-        for (flag, key, value) in &sources.flags {
+        for KeyFlag { flag, key, value } in &sources.flags {
             values.set_text(key, value, Origin::Flag(flag.clone()), &mut problems);
         }
         for set in &sources.sets {
@@ -342,51 +337,8 @@ impl Config {
     }
 }
 
-impl Problems {
-    fn into_result(self) -> Result<(), Usage> {
-        if self.0.is_empty() {
-            Ok(())
-        } else {
-            // The indentation aligns further lines with the text after `error: `.
-            Err(Usage(self.0.join("\n       ")))
-        }
-    }
-
-    /// Adds the error for an unknown key, with the key that was probably meant.
-    fn unknown(&mut self, keys: &[Key], origin: &Origin, name: &str) {
-        // The name may be right, but without its section or in a wrong one.
-        let (section, bare) = name.rsplit_once('.').unwrap_or(("", name));
-        let namesakes = keys.iter().filter(|key| key.section_and_name().1 == bare);
-        // Among the keys with the same last part, the smallest rank wins, and `false` is smaller. So a key whose
-        // section resembles the given one comes first, then a key without a section, and then the smallest edit
-        // distance.
-        let rank = |key: &&Key| {
-            let is_misspelt = nearest(section, [key.section_and_name().0.to_owned()].into_iter()).is_some();
-            (
-                !is_misspelt,
-                key.name != bare,
-                strsim::damerau_levenshtein(name, key.name),
-            )
-        };
-        let near = namesakes
-            .min_by_key(rank)
-            .map(|key| key.name.to_owned())
-            .or_else(|| nearest(name, keys.iter().map(|key| key.name.to_owned())));
-
-        let is_misplaced = matches!(origin, Origin::File(..)) && near.as_deref() == Some(bare);
-        let hint = if is_misplaced {
-            format!("; `{bare}` belongs to no section, so move it above the first `[section]` of the file")
-        } else if bare.contains("cache") {
-            "; remove it, because `memory_mib` sizes all caches".to_owned()
-        } else {
-            did_you_mean(near)
-        };
-        self.0.push(format!("{origin}: unknown key `{name}`{hint}"));
-    }
-}
-
 impl Origin {
-    /// Returns `true` if the user sets the value.
+    /// Returns `true` if anything but Esker's default sets the value.
     pub(crate) fn is_chosen(&self) -> bool {
         *self != Self::Default
     }

@@ -10,9 +10,7 @@ use crate::{
     interrupt::Interrupt,
 };
 
-/// The context of a running command.
 pub(crate) struct Context {
-    /// The effective configuration.
     pub(crate) config: Config,
     /// The file and flags from which the configuration was loaded, so that it can be loaded again.
     pub(crate) sources: Sources,
@@ -25,7 +23,6 @@ pub(crate) struct Context {
 impl Context {
     /// Parses the filters of a command, and warns of a search that the configuration has turned off.
     pub(crate) fn filters(&self, texts: &[String]) -> Result<Vec<Filter>, Usage> {
-        // `apply` enables a filter's conditions on tag names of several letters, if those names are indexed.
         let indexes = self.config.indexes();
         let filters: Vec<_> = filters::parse(texts)?
             .into_iter()

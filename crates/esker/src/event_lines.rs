@@ -2,9 +2,9 @@
 //!
 //! `query` and `export` share this. To save what it can from a damaged store, it falls back from the indexes to the change log.
 //!
-//! A query returns events in the order of their `Position`: the newest first, so that a greater position comes later.
-//! The change log has all events in the order of arrival, and needs no index. After a fallback, the events up to the
-//! last written position are skipped.
+//! A query returns the newest events first, so a greater [`Position`] comes later. The change log
+//! has all events in the order of arrival, and needs no index. After a fallback, the events up to
+//! the last written position are skipped.
 
 use std::{collections::HashMap, io, path::Path, time::Duration};
 
@@ -64,8 +64,7 @@ pub(crate) async fn write(
     let failed = || format!("cannot write {}", file.display());
     let mut output = EventWriter::create(file).with_context(failed)?;
     let mut events = 0;
-    // The position of the last event that was written.
-    let mut last = None;
+    let mut last_written = None;
     let mut pages = Pages::Query(Pager::new(Query::new(filters.clone()).with_limits(PAGE)));
 
     loop {
@@ -84,7 +83,10 @@ pub(crate) async fn write(
             Pages::Query(query) => match query.read(|query| page(store, query)).await {
                 Err(error) if is_damage(&error) && filters.iter().all(is_plain) => {
                     eprintln!("warning: an index is damaged, so the rest is in the order of arrival");
-                    pages = Pages::Log(Box::new(LogTail::new(store, None).with_limits(PAGE)), last);
+                    pages = Pages::Log(
+                        Box::new(LogTail::new(store, None).with_limits(PAGE)),
+                        last_written,
+                    );
                     continue;
                 }
                 Err(error) => return Err(error.into()),
@@ -101,7 +103,10 @@ pub(crate) async fn write(
             }
             events += 1;
         }
-        last = page.last().map(|json| position(&Canonical::new(json))).or(last);
+        last_written = page
+            .last()
+            .map(|json| position(&Canonical::new(json)))
+            .or(last_written);
         progress(events);
     }
 
@@ -196,11 +201,11 @@ struct EventWriter {
 
 impl EventWriter {
     fn create(file: &Path) -> io::Result<Self> {
-        // The second value is the file's extension, without that of a compression.
-        let is_array = lines::format_of_name(file)?.1 == "json";
+        let (_compression, extension) = lines::format_of_name(file)?;
+        let is_array = extension == "json";
+        let overwrite = true;
         Ok(Self {
-            // `true` allows replacing an existing file.
-            output: Output::create(file, true)?,
+            output: Output::create(file, overwrite)?,
             unfinished: is_array.then(|| b"[".to_vec()),
         })
     }

@@ -7,8 +7,7 @@ use esker_relay::internal::{Finding, Level};
 
 use crate::{config::Config, store, table::bytes};
 
-/// The name of this check in the report.
-const CHECK: &str = "free space";
+const CHECK_NAME: &str = "free space";
 
 /// The path at which a relay's files grow.
 pub(crate) struct FreeSpace {
@@ -37,7 +36,7 @@ impl FreeSpace {
     /// Measures the free space on the path's disk.
     pub(crate) fn check(&self) -> Finding {
         let Some(path) = &self.path else {
-            return Level::Skipped.of(CHECK, "the relay keeps no files on this machine");
+            return Level::Skipped.of(CHECK_NAME, "the relay keeps no files on this machine");
         };
         // The nearest folder that exists is on the disk where the rest will be.
         let disk = path
@@ -51,7 +50,7 @@ impl FreeSpace {
                 disk.free,
             ),
             _ => Level::Skipped
-                .of(CHECK, format!("cannot access {}", path.display()))
+                .of(CHECK_NAME, format!("cannot access {}", path.display()))
                 .remedy("run `esker doctor` while the relay runs, with sudo or as the relay's user"),
         }
     }
@@ -63,10 +62,10 @@ fn judge(what: &str, free: u64) -> Finding {
     let level = match free >> 20 {
         ..128 => Level::Problem,
         128..1024 => Level::Warning,
-        _ => return Level::Ok.of(CHECK, found),
+        _ => return Level::Ok.of(CHECK_NAME, found),
     };
     level
-        .of(CHECK, format!("only {found}"))
+        .of(CHECK_NAME, format!("only {found}"))
         .remedy("enlarge the disk, or set `events.kept_bytes` and run `esker prune`, `esker purge` and `esker compact`")
 }
 

@@ -1,11 +1,23 @@
 //! The program `esker`: a Nostr relay on SQLite or PostgreSQL, with tools to manage it.
 //!
+//! # Terms
+//!
+//! - A store has up to two components: events, and coordination, where the relay also keeps its settings and its key.
+//!   An app's *job database* has only the latter ([`store::jobs_only`]).
+//! - A configuration key is *chosen* if anything but Esker's default sets it ([`config::Origin`]).
+//! - *The package* is Esker's system package, and *the service* is its systemd unit, which runs the relay as a user of
+//!   its own ([`package`]).
+//! - A process serves a *main* relay, and another one for each `[[host]]` ([`hosts`]).
+//! - A `Relay` is not a server: it is the open components of a store, with the configured rules.
+//! - A `Finding` is one line of the relay's *health report*, or of `esker doctor`.
+//!
 //! # Code map
 //!
 //! - `commands/`: a file per command. Those for queues, streams, locks and schedules are in `esker-jobs`.
 //!   `doctor/public.rs` goes through the proxy.
 //! - `config/`: keys, files, and the origin of each value. `config/keys/` declares each key.
 //! - `store.rs`: the one function that opens a store.
+//! - `administration.rs`: what the commands on a relay's settings share.
 //! - `backup/`: scheduled backups, and restores.
 //! - `system/`: everything that depends on the operating system.
 

@@ -19,8 +19,7 @@ use crate::{
 
 /// The configured storage. `None` if there is no bucket, no `media.folder`, and no SQLite file to put a folder beside.
 ///
-/// `main` is the configuration of the process's main relay, whose outbound proxy a `[[host]]` may inherit. A
-/// `[[host]]` is a further relay in the same process.
+/// A `[[host]]` may inherit the outbound proxy of the `main` relay.
 fn storage(config: &Config, main: &Config) -> Result<Option<Storage>, Usage> {
     let media = &config.media;
     let Some(url) = &media.s3_url else {

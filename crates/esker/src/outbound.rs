@@ -1,6 +1,4 @@
 //! The connector that `[outbound]` describes (RELAY-91).
-//!
-//! A `Connector` opens Esker's connections to other servers, either directly or through the configured proxy.
 
 use std::env;
 
@@ -49,10 +47,8 @@ pub(crate) fn connector(config: &Config) -> Result<Connector, Usage> {
     })
 }
 
-/// The connector for a relay's mirrors (other relays that it syncs with) and web hooks.
-///
-/// A process runs a `main` relay, and another one for each `[[host]]` table. A relay without a proxy of its own takes
-/// that of the main relay, so that it does not reveal the machine's address.
+/// The connector for a relay's mirrors and web hooks. A relay without a proxy of its own takes that
+/// of the main relay, so that it does not reveal the machine's address.
 pub(crate) fn of_relay(config: &Config, main: &Config) -> Result<Connector, Usage> {
     connector(if config.outbound.proxy.is_none() {
         main

@@ -1,8 +1,8 @@
 //! The installed package. Root's commands use the configuration, variables and store of its service
 //! (RELAY-82).
 //!
-//! "The service" is the systemd unit that the package installs to run the relay. Without this module,
-//! `sudo esker stats` would look for a store in the current folder instead of the relay's.
+//! Without this module, `sudo esker stats` would look for a store in the current folder instead of
+//! the relay's.
 
 mod environment;
 

@@ -105,9 +105,9 @@ impl PublicUrl {
 
     /// True if the relay could get a certificate from a public authority: the URL is `wss://` on port 443, and its
     /// host is a name with a dot that is not an onion address.
-    pub(crate) fn suits_authority(&self) -> bool {
+    pub(crate) fn allows_public_acme(&self) -> bool {
         let is_public = self.host.contains('.') && self.host.rsplit('.').next() != Some("onion");
-        self.can_be_ordered() && self.port == 443 && is_public
+        self.allows_acme() && self.port == 443 && is_public
     }
 
     /// The last label of a host name that has several.
@@ -123,7 +123,7 @@ impl PublicUrl {
 
     /// True if a certificate for the URL can be ordered (ACME) from some authority, even a private one: the URL is
     /// `wss://`, and its host is a name.
-    pub(crate) fn can_be_ordered(&self) -> bool {
+    pub(crate) fn allows_acme(&self) -> bool {
         self.is_encrypted && self.name().parse::<IpAddr>().is_err()
     }
 

@@ -1,7 +1,6 @@
 //! The quarantine of an event store: counts and deletes the events that bans hide, and lists damaged ones.
 //!
-//! A ban or a bulk removal first moves its events to the quarantine, where they are hidden but can be restored. A
-//! *case* has the events of one such action, and a `Held` is one event in it. A store need not have a quarantine.
+//! A store need not have a quarantine.
 
 use esker_events_api::{
     Error, EventStore, PageLimits,

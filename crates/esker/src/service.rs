@@ -17,21 +17,35 @@ use crate::{
     table,
 };
 
-/// The time between two reports of a slow start.
-const INTERVAL: Duration = Duration::from_secs(5);
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The current step of the start, and the file whose growth shows its progress.
-static STEP: Mutex<(String, Option<PathBuf>)> = Mutex::new((String::new(), None));
+#[derive(Clone)]
+struct StartStep {
+    text: String,
+    /// The write-ahead log whose growth shows the step's progress.
+    log: Option<PathBuf>,
+}
+
+static STEP: Mutex<StartStep> = Mutex::new(StartStep {
+    text: String::new(),
+    log: None,
+});
 
 /// Names the step that a start has reached.
 pub(crate) fn step(text: &str) {
-    *STEP.lock() = (text.to_owned(), None);
+    *STEP.lock() = StartStep {
+        text: text.to_owned(),
+        log: None,
+    };
 }
 
 /// The step of opening a SQLite file. A migration is one transaction, so the write-ahead log grows with it.
 pub(crate) fn opening(file: &Path) {
     let [_, log, _] = store_files(file);
-    *STEP.lock() = (format!("opening or migrating {}", file.display()), Some(log));
+    *STEP.lock() = StartStep {
+        text: format!("opening or migrating {}", file.display()),
+        log: Some(log),
+    };
 }
 
 /// Reports the steps of a start until it is finished or dropped. It has its own thread, as steps may block.
@@ -49,7 +63,8 @@ impl StartReporter {
         let began = Instant::now();
         let thread = thread::Builder::new().name("esker-start".into()).spawn(move || {
             let mut was_slow = false;
-            while ended.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) && !interrupt.is_set() {
+            while ended.recv_timeout(REPORT_INTERVAL) == Err(RecvTimeoutError::Timeout) && !interrupt.is_set()
+            {
                 report(began.elapsed());
                 was_slow = true;
             }
@@ -71,7 +86,7 @@ impl StartReporter {
 
 /// Logs the current step, and asks systemd for more time.
 fn report(elapsed: Duration) {
-    let (step, log) = STEP.lock().clone();
+    let StartStep { text: step, log } = STEP.lock().clone();
     let bytes = log.and_then(|log| log.metadata().ok()).map_or(0, |log| log.len());
     let written = (bytes > 0).then(|| format!(", with {} in its write-ahead log", table::bytes(bytes)));
     let status = format!(

@@ -1,27 +1,20 @@
 //! Opens the store that a command works on.
 //!
-//! A store has up to two components, each with its own tables: *events*, and *coordination* (queues, streams, locks and
-//! schedules). The relay keeps its settings and its key in the latter. A command states a [`Purpose`], which selects the
-//! components, and an [`Access`], which says whether the store may be changed or created.
+//! A command states a [`Purpose`], which selects the components, and an [`Access`], which says
+//! whether the store may be changed or created. It adds no tables that its purpose does not need,
+//! because the database may be an app's ([`jobs_only`]).
 //!
-//! A command adds no tables that its purpose does not need, because the database may be an app's ([`jobs_only`]). Such
-//! a *job database* has only the tables of coordination.
-//!
-//! "The service" is the systemd service of the installed package, which runs as its own user. `service::step` and
-//! `service::opening` record how far a start has come, for its progress reports. `config.origins` says where a setting
-//! came from, and a setting is *chosen* if it is not left at its default.
+//! [`open_at`] first rules out a job database, then opens the engine, and then adds the optional
+//! indexes and the search index. `paths.rs` finds a store's files and folders.
 
 pub(crate) mod jobs_only;
 mod memory;
 pub(crate) mod options;
 mod owner;
+mod paths;
 mod uploads;
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{path::Path, sync::Arc, time::Duration};
 
 pub(crate) use crate::backup::uploads::{FileCounts, Transfer, media_folder};
 use anyhow::Context as _;
@@ -37,10 +30,14 @@ pub(crate) use esker_jobs::store::{Access, is_unavailable};
 use self::jobs_only::JobDatabase;
 pub(crate) use self::{
     owner::{folder_of, give_media, note as note_owner, restore_owners, unreadable_media, user_of},
+    paths::{
+        backup_folder, configured, ensure_not_lost, file, is_backup, is_same, missing_hint,
+        probably_meant_file, search_folder, warn_of_wrong_folder,
+    },
     uploads::fill_media,
 };
 pub(crate) use crate::service::when_available;
-use crate::{config::Config, exit::Usage, location, package, service, system};
+use crate::{config::Config, exit::Usage, service, system};
 
 /// The purpose for which a command opens the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,8 +63,8 @@ pub(crate) struct OpenStore {
     sqlite: Option<SqliteStore>,
     /// True if a bulk load may let the write-ahead log grow, because the user has not chosen the log's size.
     may_lengthen_log: bool,
-    /// True for a job database, whose `events` are an empty store in memory.
-    pub(crate) is_jobs_only: bool,
+    /// If so, `events` is an empty store in memory.
+    pub(crate) is_job_database: bool,
     /// The folder for the search index of a backup.
     temporary_index: Option<tempfile::TempDir>,
 }
@@ -78,7 +75,6 @@ const NOT_IN_MEMORY: &str =
 /// The time between two checks that the files of a store are still there.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Opens the configured store.
 pub(crate) async fn open(config: &Config, purpose: Purpose, access: Access) -> anyhow::Result<OpenStore> {
     open_at(config, &configured(config)?, purpose, access).await
 }
@@ -100,86 +96,24 @@ pub(crate) async fn open_settings(config: &Config, access: Access) -> anyhow::Re
     open_at(config, &location, Purpose::Administration, access).await
 }
 
-/// True for a backup: a SQLite file that no program has used as a live store (DB-30).
-pub(crate) fn is_backup(location: &Location) -> bool {
-    matches!(location, Location::Sqlite { path, .. } if esker_db_sqlite::is_backup(path))
-}
-
-/// The location of the configured store.
-pub(crate) fn configured(config: &Config) -> Result<Location, Usage> {
-    let mut location = location::parse(&config.store)?;
-    if let Location::Sqlite { path, .. } = &mut location {
-        *path = config.locate(&config.origins.store, path.clone());
-    }
-    Ok(location)
-}
-
-/// The file of the configured store, if it is on SQLite.
-pub(crate) fn file(config: &Config) -> Option<PathBuf> {
-    match configured(config) {
-        Ok(Location::Sqlite { path, .. }) => Some(path),
-        _ => None,
-    }
-}
-
-/// The usual folder for the backups of a SQLite file.
-pub(crate) fn backup_folder(file: &Path) -> PathBuf {
-    esker_db_sqlite::with_suffix(file, "-backups")
-}
-
 /// False if the configured store is a SQLite file that has only ever had events.
 pub(crate) fn has_coordination(config: &Config) -> bool {
-    !matches!(probe(config, &[COORDINATION]), Some(Err(Error::NoTables(_))))
+    !matches!(
+        probe_tables(config, &[COORDINATION]),
+        Some(Err(Error::NoTables(_)))
+    )
 }
 
 /// True if the configured store is a SQLite file whose tables of events need no upgrade.
 pub(crate) fn has_current_events(config: &Config) -> bool {
-    matches!(probe(config, &[EVENTS]), Some(Ok(())))
+    matches!(probe_tables(config, &[EVENTS]), Some(Ok(())))
 }
 
 /// Tries to read these tables, if the configured store is a SQLite file.
-fn probe(config: &Config, schemas: &[Schema]) -> Option<Result<(), Error>> {
+fn probe_tables(config: &Config, schemas: &[Schema]) -> Option<Result<(), Error>> {
     let mut options = options::database_at(config, &configured(config).ok()?, Purpose::Coordination).ok()?;
     options.read_only = true;
     Some(Database::open(&file(config)?, options, schemas).map(drop))
-}
-
-/// The store that the user probably means: a different, existing file that a relative `store` names when it is resolved
-/// from the configuration's folder instead of the working folder (RELAY-81).
-pub(crate) fn another(config: &Config) -> Option<PathBuf> {
-    let file = file(config)?;
-    let other = config.home_of(&config.origins.store)?.join(&file);
-    (other.exists() && !is_same(&file, &other)).then_some(other)
-}
-
-/// Warns that the command probably runs in the wrong folder.
-pub(crate) fn warn_of_another(config: &Config) {
-    if let Some(other) = another(config) {
-        tracing::warn!(
-            "`store` is relative to the working folder, so {} is not used; to use it from any folder, set \
-             `store` to its absolute path",
-            other.display()
-        );
-    }
-}
-
-/// True if both paths lead to one existing file or folder.
-pub(crate) fn is_same(one: &Path, other: &Path) -> bool {
-    matches!((one.canonicalize(), other.canonicalize()), (Ok(one), Ok(other)) if one == other)
-}
-
-/// The folder of the search index, if search is on. A store in memory has none, and keeps the index in memory too.
-pub(crate) fn search_folder(config: &Config, location: &Location) -> Option<PathBuf> {
-    let usual = match location {
-        Location::Memory => return None,
-        Location::Postgres(url) => esker_events::search_folder(internal::postgres_name(url)?),
-        Location::Sqlite { path, .. } => esker_events::search_folder(path),
-    };
-    let chosen = config.search.folder.as_ref().map(PathBuf::from);
-    Some(match (chosen, location) {
-        (None, Location::Sqlite { .. }) => usual,
-        (chosen, _) => config.locate(&config.origins.search_folder, chosen.unwrap_or(usual)),
-    })
 }
 
 /// Opens the store at another location, with the configured options.
@@ -202,7 +136,6 @@ pub(crate) async fn open_at(
         Location::Sqlite { path, .. } => service::opening(path),
         _ => service::step("connecting to the database, or migrating it"),
     }
-    // If root opens another user's store, `restore_owners` later gives the new files to that user.
     owner::note(location, search_folder(config, location));
 
     // A command that only reads, or only changes existing events, must not add the tables of events to a job
@@ -229,7 +162,6 @@ pub(crate) async fn open_at(
         }
     }
 
-    // Wrap the event store in one that also answers full-text searches.
     if let Some(events) = store.events.take_if(|_| config.search.enabled) {
         let budget = options::events(config, purpose).query_budget;
         let mut folder = search_folder(config, location);
@@ -248,19 +180,6 @@ pub(crate) async fn open_at(
         store.events = Some(internal::with_search(events, folder, budget, serves).await?);
     }
     Ok(store)
-}
-
-/// Fails if only the note of a store is left. A new store would lack the operators' limits (RELAY-229).
-pub(crate) fn ensure_not_lost(path: &Path) -> anyhow::Result<()> {
-    // Another process that creates the store writes the note last, so it is looked for first.
-    let note = esker_db_sqlite::note_path(path);
-    anyhow::ensure!(
-        !note.exists() || path.exists(),
-        "the store {} is gone; bring it back with `esker restore BACKUP`, or delete {} to start empty",
-        path.display(),
-        note.display()
-    );
-    Ok(())
 }
 
 /// Opens the components that the purpose needs, without preparing optional indexes or the search index.
@@ -288,9 +207,9 @@ pub(crate) async fn open_engine(
                 shared::ensure_exists(path, missing_hint(config))?;
             }
 
-            let store = open_file(config, (path, options), purpose, access)?;
+            let store = open_file(config, path, options, purpose, access)?;
             if let Some(database) = store.database.as_ref().filter(|_| purpose == Purpose::Serving) {
-                check_names(database).await?;
+                check_streams_and_secrets(database).await?;
             }
 
             // A relay can read the file into the operating system's cache in the background.
@@ -305,7 +224,7 @@ pub(crate) async fn open_engine(
 
 /// Fails if the tables of streams or secrets are damaged. A relay finds its settings and its key there by name, and would
 /// otherwise start without them.
-async fn check_names(database: &Database) -> Result<(), Error> {
+async fn check_streams_and_secrets(database: &Database) -> Result<(), Error> {
     let check = |snapshot: &mut Snapshot<'_>| {
         Ok::<_, Error>(
             [
@@ -362,22 +281,12 @@ pub(crate) fn open_whole(config: &Config, location: Location) -> anyhow::Result<
     shared::open_whole(&path, &url_options, options::database(config, Purpose::Events))
 }
 
-/// Says where the store may be, at the end of the error for a SQLite file that does not exist.
-pub(crate) fn missing_hint(config: &Config) -> &'static str {
-    if config.origins.store.is_chosen() {
-        ""
-    } else if config.file().is_none() && package::is_installed() {
-        "; specify one with --store, or use sudo for the service's store"
-    } else {
-        "; specify one with --store, or change to its folder"
-    }
-}
-
-/// Opens a SQLite file once, and puts the components that the purpose needs on that handle. The file gets no tables for
-/// other components. `url_options` has the options of its URL, which override the configuration.
+/// Opens a SQLite file once, and puts the components that the purpose needs on that handle. The
+/// file gets no tables for other components. `url_options` override the configuration.
 fn open_file(
     config: &Config,
-    (path, url_options): (&Path, &str),
+    path: &Path,
+    url_options: &str,
     purpose: Purpose,
     access: Access,
 ) -> anyhow::Result<OpenStore> {
@@ -388,7 +297,6 @@ fn open_file(
     };
 
     let options = options::database(config, purpose);
-    // `read_budget` is the time limit for reads, if the URL sets one.
     let (database, read_budget) = shared::open_file(path, url_options, options, schemas, access)?;
     let mut store = OpenStore {
         database: Some(database.clone()),
@@ -408,8 +316,8 @@ fn open_file(
         store.sqlite = Some(sqlite);
     }
     if purpose != Purpose::Events {
-        // `None` selects the default clock.
-        store.coordination = Some(shared::on_file(database, None, read_budget));
+        let test_clock = None;
+        store.coordination = Some(shared::on_file(database, test_clock, read_budget));
     }
     Ok(store)
 }

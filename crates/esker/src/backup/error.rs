@@ -17,9 +17,8 @@ pub(crate) enum BackupError {
     Folder(PathBuf, #[source] io::Error),
     #[error("cannot open {}", .0.display())]
     Open(PathBuf, #[source] esker_db_sqlite::Error),
-    /// A backup of `size` bytes would leave too few of the disk's `free` bytes.
     #[error("it would take {} of the {} that are free, which leaves the store little space to grow", bytes(*.size), bytes(*.free))]
-    NoRoom { size: u64, free: u64 },
+    LowDiskSpace { size: u64, free: u64 },
     #[cfg(feature = "media")]
     #[error("cannot copy the uploaded files to {}", .0.display())]
     Uploads(PathBuf, #[source] ServiceError),
@@ -42,7 +41,6 @@ pub(crate) enum BackupError {
     /// Other processes have the store open. The text names them.
     #[error("the store is in use by {0}; stop that first, or use --merge to bring back only what is missing")]
     InUse(String),
-    /// Wraps an error that happened before the restore replaced the store.
     #[error("nothing was changed")]
     Unchanged(#[source] Box<Self>),
     #[error(transparent)]

@@ -3,18 +3,22 @@
 //! A backup is named `STORE-NUMBER-DATE-ID.db`, as in `esker-000012-2026-12-29-1a2b3c4d.db`. The folder is the only
 //! record: each round lists it to find out whether a backup is due, and which ones to remove.
 //!
-//! `ID` is a number that all copies of a store share. A backup with another id is *foreign*: it is of another store
-//! with the same file name, such as one that was lost. The *health report* is the relay's list of checks for operators,
-//! with one `Finding` for each. This file provides the finding about backups.
+//! `ID` is a number that all copies of a store share. A backup with another id is *foreign*: it is
+//! of another store with the same file name, such as one that was lost.
 //!
 //! # Invariants
 //!
-//! - Backups are ordered by their number, so a wrong clock cannot make a good one look like the oldest.
-//! - Only backups with this store's id are removed, so those of an empty store cannot replace those of a lost one.
-//! - A backup gets its final name after its events are verified and its uploaded files are in place.
-//! - A damaged backup does not count towards the number that is kept, so it never pushes out an intact one.
+//! - Backups are ordered by their number, so a wrong clock cannot make a good one look like the
+//!   oldest.
+//! - Only backups with this store's id are removed, so those of an empty store cannot replace those
+//!   of a lost one.
+//! - A backup gets its final name after its events are verified and its uploaded files are in
+//!   place.
+//! - A damaged backup does not count towards the number that is kept, so it never pushes out an
+//!   intact one.
 
 mod foreign;
+mod health;
 mod repairs;
 
 use std::{
@@ -29,13 +33,10 @@ use std::{
 
 use esker_coord::{Clock, engine::with_sources};
 use esker_db_sqlite::{Database, disk, store_id};
-use esker_relay::{
-    Builder, Node, Service,
-    internal::{Finding, Level},
-};
+use esker_relay::{Builder, Node, Service};
 use esker_support::{
     files::{create_private_folder, flush_name},
-    format::{duration, time},
+    format::time,
 };
 use parking_lot::Mutex;
 use tokio::time::sleep;
@@ -49,12 +50,10 @@ use crate::backup::{
 /// The name of the line in the health report.
 pub(crate) const CHECK: &str = "backup";
 
-/// The suffix of a backup's name until its events are verified.
-const UNVERIFIED: &str = ".unverified";
-/// The suffix of a backup whose events are all intact.
-const INTACT: &str = ".db";
-/// The suffix of a backup that has damaged events.
-const DAMAGED: &str = "-damaged.db";
+/// A backup has this suffix until its events are verified.
+const UNVERIFIED_SUFFIX: &str = ".unverified";
+const INTACT_SUFFIX: &str = ".db";
+const DAMAGED_SUFFIX: &str = "-damaged.db";
 
 /// The longest pause between two checks whether a backup is due.
 const POLL_INTERVAL: Duration = Duration::from_mins(1);
@@ -71,8 +70,7 @@ pub(crate) struct BackupSchedule {
     pub(crate) interval: Duration,
     /// The number of intact backups that are kept.
     pub(crate) keep: usize,
-    /// The folder of the store's uploaded files.
-    pub(crate) media: Option<PathBuf>,
+    pub(crate) media_folder: Option<PathBuf>,
 }
 
 /// The state that the backup task, `repairs.rs` and the health report share.
@@ -82,32 +80,26 @@ struct BackupService {
     prefix: String,
     /// The store's id as it appears in the names, once it is read.
     id: OnceLock<String>,
-    /// The reason why the last attempt has failed.
-    failure: Mutex<Option<String>>,
-    /// True if the last backup of this process lacks uploaded files.
-    lacks_files: AtomicBool,
+    last_failure: Mutex<Option<String>>,
+    newest_lacks_files: AtomicBool,
     /// The backup of another store that the health report names.
     foreign: Mutex<Option<ForeignBackup>>,
-    /// The number of the damaged backup after which the store was repaired, or 0.
-    repaired_after: AtomicU64,
+    /// 0 if there is none.
+    repaired_after_backup: AtomicU64,
 }
 
 /// A file with the name of a backup.
 struct BackupFile {
-    /// The sequence number in the name. A later backup has a higher one.
     number: u64,
     store_id: String,
-    /// False if its name has the id of another store.
     is_own: bool,
-    /// The part of the name after the id, such as [`INTACT`].
+    /// The part of the name after the id, such as [`INTACT_SUFFIX`].
     suffix: String,
     path: PathBuf,
-    /// The file's modification time.
-    made: SystemTime,
+    modified_at: SystemTime,
 }
 
-/// Removes a file or a folder, if it exists.
-fn remove(path: &Path) -> io::Result<()> {
+fn remove_if_present(path: &Path) -> io::Result<()> {
     match path.symlink_metadata() {
         Ok(found) if found.is_dir() => fs::remove_dir_all(path),
         Ok(_) => fs::remove_file(path),
@@ -128,26 +120,25 @@ impl BackupSchedule {
             schedule: self,
             prefix: format!("{}-", name.strip_suffix(".db").unwrap_or(&name)),
             id: OnceLock::new(),
-            failure: Mutex::default(),
+            last_failure: Mutex::default(),
             foreign: Mutex::default(),
-            lacks_files: AtomicBool::default(),
-            repaired_after: AtomicU64::default(),
+            newest_lacks_files: AtomicBool::default(),
+            repaired_after_backup: AtomicU64::default(),
         });
 
         let builder = builder.service(repairs::service(Arc::clone(&backups)));
-        // Of the relays that share a store, only the leader makes backups. `probe` adds a check to the health
-        // report.
+        // Of the relays that share a store, only the leader makes backups.
         let reported = Arc::clone(&backups);
         let service = Service::on_leader("backups", move |node| {
             Arc::clone(&backups).run(node, database.clone())
         });
-        builder.service(service).probe(move || reported.check())
+        builder.service(service).probe(move || reported.health_finding())
     }
 }
 
 impl BackupService {
-    /// All files in the folder that are named like this store's backups, including unfinished ones.
-    fn files(&self) -> io::Result<Vec<BackupFile>> {
+    /// Includes unfinished backups.
+    fn backup_files(&self) -> io::Result<Vec<BackupFile>> {
         // After the prefix come a number of at least six digits, a date, an id of eight hex digits, and the suffix.
         // Until this store's id is read, every file counts as its own.
         let parse = |file: fs::DirEntry| {
@@ -163,20 +154,20 @@ impl BackupService {
                 store_id: id.to_owned(),
                 suffix: suffix.to_owned(),
                 path: file.path(),
-                made: fs::metadata(file.path()).ok()?.modified().ok()?,
+                modified_at: fs::metadata(file.path()).ok()?.modified().ok()?,
             })
         };
 
         match fs::read_dir(&self.schedule.folder) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-            files => files?.filter_map(|file| file.map(parse).transpose()).collect(),
+            entries => entries?.filter_map(|file| file.map(parse).transpose()).collect(),
         }
     }
 
-    /// The finished backups, newest first. That includes those of other stores with the same file name.
-    fn list(&self) -> io::Result<Vec<BackupFile>> {
-        let mut backups = self.files()?;
-        backups.retain(|file| file.suffix == INTACT || file.suffix == DAMAGED);
+    /// Newest first, including foreign ones.
+    fn finished_backups(&self) -> io::Result<Vec<BackupFile>> {
+        let mut backups = self.backup_files()?;
+        backups.retain(|file| file.suffix == INTACT_SUFFIX || file.suffix == DAMAGED_SUFFIX);
         backups.sort_unstable_by_key(|backup| std::cmp::Reverse(backup.number));
         Ok(backups)
     }
@@ -189,19 +180,19 @@ impl BackupService {
     ) -> Result<(), esker_relay::ServiceError> {
         loop {
             let done = self.back_up_if_due(&database).await;
-            let failure = done.as_ref().err().map(|error| with_sources(error));
-            if let Some(error) = &failure {
+            let last_failure = done.as_ref().err().map(|error| with_sources(error));
+            if let Some(error) = &last_failure {
                 tracing::error!(error, "no backup was made");
             }
-            *self.failure.lock() = failure;
+            *self.last_failure.lock() = last_failure;
 
-            let backups = self.list().unwrap_or_default();
+            let backups = self.finished_backups().unwrap_or_default();
             let foreign = ForeignBackup::choose(backups, &**node.store()).await;
             *self.foreign.lock() = foreign;
 
             let retry = match &done {
                 // These fail before anything is copied, so another attempt costs little.
-                Err(BackupError::Folder(..) | BackupError::NoRoom { .. }) => POLL_INTERVAL,
+                Err(BackupError::Folder(..) | BackupError::LowDiskSpace { .. }) => POLL_INTERVAL,
                 _ => RETRY_INTERVAL,
             };
             sleep(done.unwrap_or(self.schedule.interval.min(retry))).await;
@@ -216,27 +207,31 @@ impl BackupService {
 
         let newest = self.remove_old().map_err(failed)?;
         // A backup that is dated in the future has no age. The clock was wrong then, so a new backup is due.
-        let age = newest.as_ref().and_then(|newest| newest.made.elapsed().ok());
+        let age = newest
+            .as_ref()
+            .and_then(|newest| newest.modified_at.elapsed().ok());
         if let Some(left) = age.and_then(|age| self.schedule.interval.checked_sub(age)) {
             return Ok(left.min(POLL_INTERVAL));
         }
 
         create_private_folder(&self.schedule.folder).map_err(failed)?;
-        // `flush_name` makes the directory entry of a new or renamed file or folder durable.
         flush_name(&self.schedule.folder)?;
         let free = disk(&self.schedule.folder)?.free;
         let size = database.disk_bytes();
         if !has_free_space(free, size) {
-            return Err(BackupError::NoRoom { size, free });
+            return Err(BackupError::LowDiskSpace { size, free });
         }
 
-        let number = self.list()?.first().map_or(1, |newest| newest.number + 1);
-        // `{today:.10}` keeps only the date of this timestamp.
-        let today = time(Clock::system().now());
-        let named = |suffix: &str| {
+        let number = self
+            .finished_backups()?
+            .first()
+            .map_or(1, |newest| newest.number + 1);
+        let timestamp = time(Clock::system().now());
+        let date = format!("{timestamp:.10}");
+        let path_with_suffix = |suffix: &str| {
             self.schedule
                 .folder
-                .join(format!("{}{number:06}-{today:.10}-{id}{suffix}", self.prefix))
+                .join(format!("{}{number:06}-{date}-{id}{suffix}", self.prefix))
         };
 
         // The copy continues while its callback returns `true`. Dropping this future drops `running`, which stops the
@@ -244,20 +239,29 @@ impl BackupService {
         let running = Arc::new(());
         let is_running = Arc::downgrade(&running);
         database
-            .back_up(&named(UNVERIFIED), move |_| is_running.strong_count() > 0)
+            .back_up(&path_with_suffix(UNVERIFIED_SUFFIX), move |_| {
+                is_running.strong_count() > 0
+            })
             .await?;
-        let is_intact = is_intact(&named(UNVERIFIED)).await?;
-        let file = named(if is_intact { INTACT } else { DAMAGED });
+        let is_intact = is_intact(&path_with_suffix(UNVERIFIED_SUFFIX)).await?;
+        let file = path_with_suffix(if is_intact { INTACT_SUFFIX } else { DAMAGED_SUFFIX });
 
         // The last backup is a further source of uploaded files. If the backups are on another disk than the store,
         // its files can be hard-linked, and need no further space.
         let earlier = newest
-            .filter(|_| self.schedule.media.is_some())
+            .filter(|_| self.schedule.media_folder.is_some())
             .map(|newest| media_folder(&newest.path));
-        let sources: Vec<_> = self.schedule.media.iter().cloned().chain(earlier).collect();
-        let unverified = media_folder(&named(UNVERIFIED));
-        let FileCounts { missing, .. } = add_media(&named(UNVERIFIED), &sources, &unverified).await?;
-        self.lacks_files.store(missing > 0, Relaxed);
+        let sources: Vec<_> = self
+            .schedule
+            .media_folder
+            .iter()
+            .cloned()
+            .chain(earlier)
+            .collect();
+        let unverified = media_folder(&path_with_suffix(UNVERIFIED_SUFFIX));
+        let FileCounts { missing, .. } =
+            add_media(&path_with_suffix(UNVERIFIED_SUFFIX), &sources, &unverified).await?;
+        self.newest_lacks_files.store(missing > 0, Relaxed);
         if missing > 0 {
             tracing::warn!(
                 missing,
@@ -267,10 +271,10 @@ impl BackupService {
 
         // The backup gets its name last, so a finished backup always has its files.
         if unverified.exists() {
-            remove(&media_folder(&file))?;
+            remove_if_present(&media_folder(&file))?;
             fs::rename(unverified, media_folder(&file))?;
         }
-        fs::rename(named(UNVERIFIED), &file)?;
+        fs::rename(path_with_suffix(UNVERIFIED_SUFFIX), &file)?;
         flush_name(&file)?;
         tracing::info!(file = %file.display(), "made a backup");
 
@@ -281,70 +285,23 @@ impl BackupService {
     /// Removes unfinished backups, intact ones beyond the number to keep, and damaged ones other than the newest.
     /// Returns this store's newest backup.
     fn remove_old(&self) -> io::Result<Option<BackupFile>> {
-        for file in self.files()? {
-            if file.suffix.starts_with(UNVERIFIED) {
-                remove(&file.path)?;
+        for file in self.backup_files()? {
+            if file.suffix.starts_with(UNVERIFIED_SUFFIX) {
+                remove_if_present(&file.path)?;
             }
         }
 
-        let mut backups = self.list()?;
+        let mut backups = self.finished_backups()?;
         let mut intact = 0;
         backups.retain(|backup| backup.is_own);
         for (index, backup) in backups.iter().enumerate() {
-            intact += usize::from(backup.suffix != DAMAGED);
-            if intact > self.schedule.keep || backup.suffix == DAMAGED && index > 0 {
-                remove(&media_folder(&backup.path))?;
-                remove(&backup.path)?;
+            intact += usize::from(backup.suffix != DAMAGED_SUFFIX);
+            if intact > self.schedule.keep || backup.suffix == DAMAGED_SUFFIX && index > 0 {
+                remove_if_present(&media_folder(&backup.path))?;
+                remove_if_present(&backup.path)?;
             }
         }
         Ok(backups.into_iter().next())
-    }
-
-    /// The line of the health report.
-    fn check(&self) -> Finding {
-        let newest = self
-            .list()
-            .unwrap_or_default()
-            .into_iter()
-            .find(|backup| backup.is_own);
-        let foreign = self.foreign.lock().as_ref().and_then(ForeignBackup::finding);
-        let age = newest
-            .as_ref()
-            .map(|newest| newest.made.elapsed().unwrap_or_default());
-        let found = format!(
-            "the last one is {} old",
-            duration(age.unwrap_or_default().as_secs().cast_signed())
-        );
-
-        // The first match wins, so the most serious condition is reported. Damage stops being a problem once
-        // `repairs.rs` has seen the store repaired.
-        let finding = match (self.failure.lock().as_ref(), &newest) {
-            (Some(failure), _) => Level::Problem
-                .of(CHECK, format!("none was made: {}", failure.replace('\n', " ")))
-                .remedy("see that `backup.folder` has free space and belongs to the relay's user, or run `esker check` for damage; the relay tries again within an hour"),
-            (None, Some(newest)) if newest.suffix == DAMAGED && newest.number != self.repaired_after.load(Relaxed) => {
-                Level::Problem.of(CHECK, "the last one has damaged events, so the older ones are kept").remedy("run `esker check`")
-            }
-            (None, Some(_)) if self.lacks_files.load(Relaxed) => Level::Warning
-                .of(CHECK, "the last one lacks some uploaded files")
-                .remedy("run `esker check`; this warning ends when the store lacks no file"),
-            (None, Some(_)) if age > Some(self.schedule.interval + RETRY_INTERVAL) => Level::Warning.of(CHECK, found).remedy("the relay's log names the cause"),
-            (None, Some(newest)) if newest.suffix == DAMAGED => Level::Ok.of(CHECK, format!("{found}, and has damage that was repaired since; the older ones are kept")),
-            (None, Some(_)) => Level::Ok.of(CHECK, found),
-            (None, None) => Level::Ok.of(CHECK, "the first one is being made"),
-        };
-
-        // The warning about another store's backup replaces any finding but a problem.
-        let finding = foreign
-            .filter(|_| finding.status != Level::Problem)
-            .unwrap_or(finding);
-
-        let made = newest.and_then(|newest| newest.made.duration_since(SystemTime::UNIX_EPOCH).ok());
-        finding.gauge(
-            "esker_backup_timestamp_seconds",
-            "The time of the last backup, or 0.",
-            made.unwrap_or_default().as_secs(),
-        )
     }
 }
 

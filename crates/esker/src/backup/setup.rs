@@ -11,7 +11,6 @@ use crate::{config::Config, store::backup_folder};
 /// Adds the background task that makes backups, if they are enabled. Otherwise it may add a fixed finding to the
 /// relay's health report, which says why there are none. `database` is `None` if the store is not a SQLite file.
 pub(crate) fn add(builder: Builder, config: &Config, database: Option<&Database>) -> Builder {
-    // `Level::of` builds a finding of that severity. `CHECK` is the name under which the health report lists it.
     let finding = match database {
         Some(database) if config.backup.enabled => {
             let schedule = BackupSchedule {
@@ -21,7 +20,7 @@ pub(crate) fn add(builder: Builder, config: &Config, database: Option<&Database>
                 },
                 interval: Duration::from_secs(config.backup.interval_secs),
                 keep: config.backup.keep,
-                media: config.media_folder(),
+                media_folder: config.media_folder(),
             };
             return schedule.add_to(builder, database.clone());
         }
@@ -38,6 +37,5 @@ pub(crate) fn add(builder: Builder, config: &Config, database: Option<&Database>
         None => return builder,
     };
 
-    // A probe is a function that supplies one finding of the health report.
     builder.probe(move || finding.clone())
 }

@@ -50,8 +50,8 @@ impl StagedCopy {
             _ => BackupError::Open(backup.to_owned(), error),
         })?;
 
-        // The callback reports progress, and `true` means to continue.
-        let copied = database.back_up(&staged.file, |_| true).await;
+        let keep_copying = |_| true;
+        let copied = database.back_up(&staged.file, keep_copying).await;
         database.close().await;
         copied.map_err(|error| match error {
             Error::DamagedCopy(problem) => BackupError::Damaged(problem),
@@ -77,8 +77,7 @@ impl StagedCopy {
         }
 
         // The restored store gets the owner and the permissions of the present one.
-        // `index` is SQLite's shared-memory index of the log.
-        let [database, log, index] = store_files(store);
+        let [database, log, log_index] = store_files(store);
         let note = note_path(&self.file);
         if let Ok(present) = database.metadata() {
             for file in [&staged, &note] {
@@ -92,32 +91,32 @@ impl StagedCopy {
         }
         File::options().write(true).open(&staged)?.sync_all()?;
 
-        // Keep the present store, if there is one, under the first unused name `STORE.before-restore-N`. `flush_name`
-        // makes a change of the folder's entries durable.
+        // Keep the present store, if there is one, under the first unused name
+        // `STORE.before-restore-N`.
         let is_free = |name: &PathBuf| {
             store_files(name)
                 .iter()
                 .all(|file| file.symlink_metadata().is_err())
         };
-        let aside = (1..=u32::MAX)
+        let previous_path = (1..=u32::MAX)
             .map(|number| store.with_added_extension(format!("before-restore-{number}")))
             .find(is_free);
-        let aside = aside.filter(|_| database.exists() || log.exists());
-        if let Some(aside) = &aside {
+        let previous_path = previous_path.filter(|_| database.exists() || log.exists());
+        if let Some(previous_path) = &previous_path {
             // A hard link, unlike a rename, leaves a store under the usual name at every moment.
-            for (file, name) in [&database, &log].into_iter().zip(store_files(aside)) {
+            for (file, name) in [&database, &log].into_iter().zip(store_files(previous_path)) {
                 unless_missing(fs::hard_link(file, &name).or_else(|_| fs::rename(file, &name)))?;
             }
-            flush_name(aside)?;
+            flush_name(previous_path)?;
         }
 
         unless_missing(fs::remove_file(log))?;
-        unless_missing(fs::remove_file(index))?;
+        unless_missing(fs::remove_file(log_index))?;
         flush_name(store)?;
 
         fs::rename(staged, &database)?;
         unless_missing(fs::rename(note, note_path(store)))?;
         flush_name(store)?;
-        Ok(aside)
+        Ok(previous_path)
     }
 }

@@ -35,23 +35,23 @@ pub(crate) fn free_space(path: &Path) -> Option<u64> {
     Some(esker_db_sqlite::disk(path).ok()?.free)
 }
 
-/// Fills `folder` with the uploaded files that `store` lists, taking them from the folders in `sources`. Without
-/// sources, it only counts the missing files.
+/// Fills `folder` with the uploaded files that `store` lists, taking them from the folders in
+/// `sources`. Without sources, it only counts the missing files.
 ///
-/// Files are hard-linked where possible. `user` is the id of the system user who must own them, if any. The files of
-/// other users are copied instead, because a hard link keeps its owner.
+/// Files are hard-linked where possible. Those that the system user `owner` does not own are copied
+/// instead, because a hard link keeps its owner.
 #[cfg(feature = "media")]
-pub(crate) async fn mirror(
+pub(crate) async fn fill_media_folder(
     store: &dyn EventStore,
     sources: &[PathBuf],
     folder: &Path,
-    user: Option<u32>,
+    owner: Option<u32>,
     transfer: Transfer,
 ) -> Result<FileCounts> {
     use esker_relay::internal::{FileMirror, Folder};
 
     let may_link = move |file: &Path| {
-        user.is_none_or(|user| {
+        owner.is_none_or(|user| {
             file.metadata()
                 .is_ok_and(|found| esker_support::files::file_status(&found).user == user)
         })
@@ -79,11 +79,11 @@ pub(crate) async fn mirror(
 
 /// A build without uploads can only confirm that the store has no uploaded files.
 #[cfg(not(feature = "media"))]
-pub(crate) async fn mirror(
+pub(crate) async fn fill_media_folder(
     store: &dyn EventStore,
     _sources: &[PathBuf],
     _folder: &Path,
-    _user: Option<u32>,
+    _owner: Option<u32>,
     _transfer: Transfer,
 ) -> Result<FileCounts> {
     // The store has one state entry with this key prefix for each uploaded file.
@@ -107,7 +107,7 @@ pub(crate) async fn add_media(backup: &Path, sources: &[PathBuf], folder: &Path)
         Err(_) if !sources.iter().any(|source| source.is_dir()) => return Ok(FileCounts::default()),
         store => store?,
     };
-    let mirrored = mirror(&store, sources, folder, None, Transfer::Copy).await;
+    let mirrored = fill_media_folder(&store, sources, folder, None, Transfer::Copy).await;
     store.close().await;
     mirrored
 }

@@ -37,7 +37,6 @@ impl RelayStore for Config {
     }
 
     fn waiting(&self, reason: Option<&str>) {
-        // Tell systemd why the command waits for the database, or with `None` that it has started.
         service::report_wait(reason);
     }
 
@@ -56,9 +55,12 @@ impl RelayStore for Config {
             self.opened(&location);
             #[cfg(feature = "postgres")]
             if let Location::Postgres(url) = &location {
-                // Build the indexes that an upgrade has left for later. The empty list grants rights to no role.
+                // Build the indexes that an upgrade has left for later.
                 let migrator = esker_db_postgres::Migrator::open(url).await?;
-                migrator.finish(&[esker_events_postgres::SCHEMA], &[]).await?;
+                let granted_roles = [];
+                migrator
+                    .finish(&[esker_events_postgres::SCHEMA], &granted_roles)
+                    .await?;
             }
             Ok(())
         })

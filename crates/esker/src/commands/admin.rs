@@ -1,8 +1,6 @@
 //! `esker admin`: prints a link that signs an operator in to the relay's console.
 //!
-//! The *console* is the relay's web interface for operators. Without `--for`, the link signs in as `Operator::Local`,
-//! the operator that stands for the command line. Several relay processes may share a store, and they choose one
-//! of them as the *leader*. The *coordination store* is the part of the database that holds queues and locks.
+//! Without `--for`, the link signs in as [`Operator::Local`], which stands for the command line.
 
 use anyhow::{Context as _, ensure};
 use esker_events_api::Clock;
@@ -39,7 +37,6 @@ pub(crate) struct Admin {
     key: Option<PublicKey>,
 }
 
-/// Runs the command.
 pub(crate) async fn run(context: Context, Admin { url, key }: Admin) -> anyhow::Result<Exit> {
     let config = &context.config;
     let base_url = url.or_else(|| config.relay.url.clone()).map(|url| {
@@ -65,20 +62,18 @@ pub(crate) async fn run(context: Context, Admin { url, key }: Admin) -> anyhow::
         let path = sign_in_path_of(coordination, Clock::system(), operator).await?;
         anyhow::Ok((path, leader_address(coordination).await?))
     };
-    // `running` is the leader's listening address, or `None` if no relay runs.
-    let Some((path, running)) = context.unless_interrupted(reading).await? else {
+    let Some((path, running_leader)) = context.unless_interrupted(reading).await? else {
         return Ok(Exit::Interrupted);
     };
     store.close().await;
 
     // The console is at the root, even if clients connect at another path.
-    let pages = match (base_url, running.or_else(|| config.listen.parse().ok())) {
+    let pages = match (base_url, running_leader.or_else(|| config.listen.parse().ok())) {
         (Some(url), _) => url.pages().to_string(),
-        // `reachable` replaces a wildcard address, such as `0.0.0.0`, with the loopback address.
         (None, Some(listen)) => format!("http://{}", reachable(listen)),
         (None, None) => format!("http://{}", config.listen),
     };
-    if running.is_none() {
+    if running_leader.is_none() {
         eprintln!("warning: no relay is running on this store; the link works for ten minutes, once one is");
     }
 

@@ -29,7 +29,6 @@ pub(crate) struct BackupArgs {
     file: PathBuf,
 }
 
-/// Runs the command.
 pub(crate) async fn run(context: Context, args: BackupArgs) -> anyhow::Result<Exit> {
     let database = store::open_whole(&context.config, store::configured(&context.config)?)?;
     // The backup would not show that it lacks the newest writes.
@@ -59,7 +58,6 @@ pub(crate) async fn run(context: Context, args: BackupArgs) -> anyhow::Result<Ex
     }
     let bytes = std::fs::metadata(&args.file)?.len();
 
-    // Add the uploaded files that the backup refers to, in a folder beside it.
     let folder = store::media_folder(&args.file);
     let sources = Vec::from_iter(context.config.media_folder());
     let counts = add_media(&args.file, &sources, &folder).await?;

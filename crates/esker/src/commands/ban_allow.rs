@@ -1,14 +1,7 @@
 //! `esker ban` and `esker allow`: decisions about authors, events, kinds, words and addresses.
 //!
-//! Both commands take the same targets, and store one numbered change of the relay's settings for each. The parameter
-//! `allows` is true for `allow`, and false for `ban`.
-//!
-//! A *change* has a `Subject`, which is the kind of target, an *entry*, which is the target as text, and a value. A
-//! value of `None` removes the operators' decision, so that the configuration applies again. An allowed author is a
-//! *member*.
-//!
-//! `settings.relay` reads and changes the settings in the store. `settings.report` waits until a change has taken
-//! effect, for example by hiding events, and prints what it did.
+//! Both commands take the same targets, and store one [`Change`] for each. A change without a value
+//! removes the operators' decision, so that the configuration applies again.
 
 use anyhow::bail;
 use esker_relay::internal::{Change, Effect, ListedRoom, Subject, Value, author, event, events_and_files};
@@ -22,14 +15,33 @@ use crate::{
     store::Access,
 };
 
-/// The kinds of target that can be banned or allowed, in the order in which they are listed.
-const SUBJECTS: [Subject; 5] = [
+/// In the order in which they are listed.
+const TARGET_SUBJECTS: [Subject; 5] = [
     Subject::Author,
     Subject::Event,
     Subject::Kind,
     Subject::Address,
     Subject::Word,
 ];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Allow,
+    Ban,
+}
+
+impl Verdict {
+    fn is_allow(self) -> bool {
+        self == Self::Allow
+    }
+
+    fn past_tense(self) -> &'static str {
+        match self {
+            Self::Allow => "allowed",
+            Self::Ban => "banned",
+        }
+    }
+}
 
 /// Arguments of `ban`.
 #[derive(Debug, clap::Args)]
@@ -111,13 +123,14 @@ struct Decision {
     dry_run: bool,
 }
 
-/// Runs `ban`.
 pub(crate) async fn ban(context: Context, Ban { decision }: Ban) -> anyhow::Result<Exit> {
-    // A ban has no `--writers`, `--readers` or `--for`.
-    decision.run(&context, false, Vec::new(), None).await
+    let access_changes = Vec::new();
+    let membership_secs = None;
+    decision
+        .run(&context, Verdict::Ban, access_changes, membership_secs)
+        .await
 }
 
-/// Runs `allow`.
 pub(crate) async fn allow(context: Context, args: Allow) -> anyhow::Result<Exit> {
     let change = |(entry, who): (&str, Option<Who>)| {
         let value = match who? {
@@ -130,21 +143,21 @@ pub(crate) async fn allow(context: Context, args: Allow) -> anyhow::Result<Exit>
     let access = [("writers", args.writers), ("readers", args.readers)];
     let access_changes = access.into_iter().filter_map(change).collect();
 
-    let seconds = args.seconds.filter(|seconds| *seconds > 0);
-    args.decision.run(&context, true, access_changes, seconds).await
+    let membership_secs = args.seconds.filter(|seconds| *seconds > 0);
+    args.decision
+        .run(&context, Verdict::Allow, access_changes, membership_secs)
+        .await
 }
 
 impl Decision {
-    /// Makes a change for each target, and then `access_changes`, which come from `--writers` and `--readers`. With
-    /// neither, it lists the earlier decisions.
-    ///
-    /// With `seconds`, authors are allowed only for that time.
+    /// Makes a change for each target, and then `access_changes`, which come from `--writers` and
+    /// `--readers`. With neither, it lists the earlier decisions.
     async fn run(
         self,
         context: &Context,
-        allows: bool,
+        verdict: Verdict,
         access_changes: Vec<Change>,
-        seconds: Option<i64>,
+        membership_secs: Option<i64>,
     ) -> anyhow::Result<Exit> {
         let only_lists = self.targets.is_empty()
             && self.event.is_empty()
@@ -155,35 +168,34 @@ impl Decision {
             return Err(Usage("name an author, an event, an address, a --kind or a --word".into()).into());
         }
 
-        // Listing and a dry run open the store only for reading.
         let access = Access::read_if(only_lists || self.dry_run);
         let work = async |settings: &Settings| {
             if only_lists {
-                return list(settings, allows).await;
+                return list(settings, verdict).await;
             }
 
-            let changes = [self.changes(settings, allows).await?, access_changes].concat();
+            let changes = [self.changes(settings, verdict).await?, access_changes].concat();
             if self.lift {
-                return lift(settings, changes, allows).await;
+                return lift(settings, changes, verdict).await;
             }
-            if seconds.is_some() && changes.iter().any(|change| change.subject != Subject::Author) {
+            if membership_secs.is_some() && changes.iter().any(|change| change.subject != Subject::Author) {
                 return Err(Usage("--for applies only to authors".into()).into());
             }
 
             // All are checked first, so that a mistake in one changes nothing.
             for change in &changes {
-                let hidden = settings.relay.preview(change.clone()).await?;
+                let hidden_events = settings.relay.preview(change.clone()).await?;
                 if self.dry_run {
                     let files = settings.relay.count_files(change).await?;
-                    print_preview(change, hidden, files, settings.json)?;
+                    print_preview(change, hidden_events, files, settings.json)?;
                 }
             }
 
             for change in changes.into_iter().filter(|_| !self.dry_run) {
-                apply(settings, change, allows, seconds).await?;
+                apply(settings, change, verdict, membership_secs).await?;
             }
 
-            let allowed_kinds = self.kind.iter().filter(|_| allows);
+            let allowed_kinds = self.kind.iter().filter(|_| verdict.is_allow());
             for note in allowed_kinds.filter_map(|kind| settings.relay.note_on_allowed_kind(*kind)) {
                 eprintln!("note: {note}");
             }
@@ -192,9 +204,13 @@ impl Decision {
         administration::run(context, access, work).await
     }
 
-    /// Builds a change for each target. Fails if a target is malformed.
-    async fn changes(&self, settings: &Settings, allows: bool) -> anyhow::Result<Vec<Change>> {
-        let decide = if allows { Value::Allowed } else { Value::Denied };
+    /// Fails if a target is malformed.
+    async fn changes(&self, settings: &Settings, verdict: Verdict) -> anyhow::Result<Vec<Change>> {
+        let decide = if verdict.is_allow() {
+            Value::Allowed
+        } else {
+            Value::Denied
+        };
         let value = (!self.lift).then(|| decide(self.reason.clone().unwrap_or_default()));
 
         let mut entries = Vec::new();
@@ -214,25 +230,25 @@ impl Decision {
     }
 }
 
-/// Makes one change, and reports it. With `seconds`, an author is allowed only for that time.
+/// Makes one change, and reports it.
 async fn apply(
     settings: &Settings,
     change: Change,
-    allows: bool,
-    seconds: Option<i64>,
+    verdict: Verdict,
+    membership_secs: Option<i64>,
 ) -> anyhow::Result<()> {
     let member = author(&change.entry)
         .ok()
-        .filter(|_| allows && change.subject == Subject::Author);
+        .filter(|_| verdict.is_allow() && change.subject == Subject::Author);
     let former_end = member.and_then(|key| settings.relay.member_until(&key));
 
-    let number = match seconds {
+    let number = match membership_secs {
         Some(seconds) => settings.relay.allow_for(change, seconds).await?,
         None => settings.relay.change(change).await?,
     };
     settings.report(number).await?;
 
-    if let (Some(end), None) = (former_end, seconds) {
+    if let (Some(end), None) = (former_end, membership_secs) {
         eprintln!(
             "note: this membership was to end at {}, and now has no end; `esker undo {number}` restores it",
             crate::table::time(end)
@@ -260,10 +276,9 @@ async fn subject_of(settings: &Settings, target: &str) -> anyhow::Result<Subject
     })
 }
 
-/// Prints what a change would do. It would hide `hidden` events and `files` uploaded files.
-fn print_preview(change: &Change, hidden: u64, files: u64, json: bool) -> std::io::Result<()> {
+fn print_preview(change: &Change, hidden_events: u64, files: u64, json: bool) -> std::io::Result<()> {
     if json {
-        let object = json!({ "subject": change.subject, "entry": change.entry, "would_hide": hidden });
+        let object = json!({ "subject": change.subject, "entry": change.entry, "would_hide": hidden_events });
         return output::line(with_files(object, files));
     }
 
@@ -271,7 +286,7 @@ fn print_preview(change: &Change, hidden: u64, files: u64, json: bool) -> std::i
     match &change.value {
         Some(Value::Denied(_)) => output::line(format_args!(
             "would ban {entry}, which hides {}",
-            events_and_files(hidden, files)
+            events_and_files(hidden_events, files)
         )),
         Some(Value::Allowed(_)) => output::line(format_args!("would allow {entry}")),
         Some(Value::Text(text)) => output::line(format_args!("would set {entry} to `{text}`")),
@@ -279,38 +294,36 @@ fn print_preview(change: &Change, hidden: u64, files: u64, json: bool) -> std::i
     }
 }
 
-/// `--lift`: removes the decision to allow each entry if `allowed` is true, and otherwise its ban.
-async fn lift(settings: &Settings, changes: Vec<Change>, allowed: bool) -> anyhow::Result<()> {
+/// `--lift`: removes the operators' decision with this verdict from each entry.
+async fn lift(settings: &Settings, changes: Vec<Change>, verdict: Verdict) -> anyhow::Result<()> {
     let mut rooms = settings.relay.hosted_rooms().await?;
     for change in changes {
         let entry = shown(change.subject, &change.entry);
-        // The entry's history before this command, the newest change first. `relay.lift` returns the number of its
-        // change, or `None` if there was nothing to lift.
-        let earlier = settings.relay.changes_of(change.subject, &change.entry);
-        let number = match (settings.relay.lift(change, allowed).await?, earlier.first()) {
+        let history_newest_first = settings.relay.changes_of(change.subject, &change.entry);
+        let number = match (
+            settings.relay.lift(change, verdict.is_allow()).await?,
+            history_newest_first.first(),
+        ) {
             (Some(number), _) => number,
-            // An earlier run has lifted the ban, but was interrupted before the hidden events were back: `events` is
-            // `None` until then. Reporting that change waits for the rest of its work.
+            // An earlier command has lifted the ban, but was interrupted before the hidden events
+            // were back. Reporting that change waits for the rest of its work.
             (None, Some(lifted))
                 if matches!(lifted.effect, Some(Effect::Restore(_))) && lifted.events.is_none() =>
             {
                 lifted.number
             }
-            _ => bail!(
-                "no operator has {} {entry}",
-                if allowed { "allowed" } else { "banned" }
-            ),
+            _ => bail!("no operator has {} {entry}", verdict.past_tense()),
         };
         settings.report(number).await?;
         let rooms_before = std::mem::replace(&mut rooms, settings.relay.hosted_rooms().await?);
         note_departures(&entry, number, &rooms_before, &rooms);
 
-        // Find the newest change that was not a ban. If it has a value, the entry was allowed before it was banned.
-        // Lifting the ban does not bring that back.
-        let before = earlier
+        // The entry may have been allowed before it was banned. Lifting the ban does not bring that
+        // back.
+        let last_non_ban = history_newest_first
             .iter()
             .find(|made| !matches!(made.change.value, Some(Value::Denied(_))));
-        if !allowed && before.is_some_and(|made| made.change.value.is_some()) {
+        if verdict == Verdict::Ban && last_non_ban.is_some_and(|made| made.change.value.is_some()) {
             eprintln!(
                 "note: {entry} was allowed before the ban, and is not now; `esker allow` allows it again"
             );
@@ -336,23 +349,22 @@ fn note_departures(entry: &str, number: i64, before: &[ListedRoom], after: &[Lis
     }
 }
 
-/// Lists the entries that operators have allowed, or those that they have banned.
-async fn list(settings: &Settings, allowed: bool) -> anyhow::Result<()> {
+/// Lists the entries on which operators have given this verdict.
+async fn list(settings: &Settings, verdict: Verdict) -> anyhow::Result<()> {
     let mut found = Vec::new();
-    for subject in SUBJECTS {
+    for subject in TARGET_SUBJECTS {
         let entries = settings.relay.entries(subject).into_iter();
-        let listed = entries.filter(|(_, value)| matches!(value, Value::Allowed(_)) == allowed);
+        let listed = entries.filter(|(_, value)| matches!(value, Value::Allowed(_)) == verdict.is_allow());
         found.extend(listed.map(|(entry, value)| (subject, entry, value)));
     }
 
     // `allow` also lists the decisions of `--writers` and `--readers`.
     let access_rules = settings.relay.entries(Subject::Relay).into_iter();
-    let access_rules =
-        access_rules.filter(|(entry, _)| allowed && ["writers", "readers"].contains(&entry.as_str()));
+    let access_rules = access_rules
+        .filter(|(entry, _)| verdict.is_allow() && ["writers", "readers"].contains(&entry.as_str()));
     found.extend(access_rules.map(|(entry, value)| (Subject::Relay, entry, value)));
 
-    // The time at which an author's membership ends, if it has an end.
-    let until = |subject: Subject, entry: &str| {
+    let membership_end = |subject: Subject, entry: &str| {
         settings
             .relay
             .member_until(&author(entry).ok().filter(|_| subject == Subject::Author)?)
@@ -361,7 +373,7 @@ async fn list(settings: &Settings, allowed: bool) -> anyhow::Result<()> {
     if settings.json {
         let objects = found.iter().map(|(subject, entry, value)| {
             let mut object = json!({ "subject": subject, "entry": entry, "reason": value.text() });
-            if let Some(until) = until(*subject, entry) {
+            if let Some(until) = membership_end(*subject, entry) {
                 object["until"] = until.into();
             }
             object
@@ -372,13 +384,13 @@ async fn list(settings: &Settings, allowed: bool) -> anyhow::Result<()> {
     if found.is_empty() {
         eprintln!(
             "no operator has {} anything; `esker config` shows the lists of the configuration",
-            if allowed { "allowed" } else { "banned" }
+            verdict.past_tense()
         );
     }
     for (subject, entry, value) in found {
-        let until = until(subject, &entry).map_or_default(|at| format!("until {}", crate::table::time(at)));
-        // This change is not made. It only names the entry for the two calls below. A file is banned like an event, by
-        // its hash, and `files` shows whether the entry is one.
+        let until =
+            membership_end(subject, &entry).map_or_default(|at| format!("until {}", crate::table::time(at)));
+        // This change is not made. It only names the entry, to find out whether that is a file.
         let change = Change::new(subject, entry, None);
         let files = settings.files_named(&change).await?;
         output::line(

@@ -19,7 +19,6 @@ use crate::{
     system,
 };
 
-/// Runs the command.
 pub(crate) async fn run(context: Context, args: Bench) -> anyhow::Result<Exit> {
     system::raise_file_limit();
     context.unless_interrupted(args.run(&context)).await?;
@@ -41,7 +40,6 @@ impl Program for Context {
 
     fn chosen_store(&self) -> Option<&str> {
         let config = &self.config;
-        // Only a store that the user has set counts, not the default one.
         config.origins.store.is_chosen().then_some(&config.store)
     }
 

@@ -1,11 +1,4 @@
 //! `esker changes`, `undo` and `purge`: what operators have changed, and what becomes of the events in the quarantine.
-//!
-//! A *change* is one numbered edit of the relay's settings, such as a ban. The *quarantine* keeps the events that a ban
-//! or a retention rule has hidden, until an undo restores them or a purge deletes them.
-//!
-//! A change sets the value of one *entry*, such as an author's key. It is in force as soon as it is stored, and is
-//! *carried out* afterwards, when its events are hidden, restored or deleted. `settings.relay` reads and makes changes
-//! directly in the store, whether or not a relay is running.
 
 use std::io::{self, IsTerminal as _};
 
@@ -74,7 +67,6 @@ pub(crate) struct Purge {
     yes: bool,
 }
 
-/// Runs `changes`.
 pub(crate) async fn list(context: Context, Changes { limit }: Changes) -> anyhow::Result<Exit> {
     let work = async |settings: &Settings| {
         let changes = settings.relay.changes(limit.into());
@@ -104,49 +96,46 @@ pub(crate) async fn list(context: Context, Changes { limit }: Changes) -> anyhow
     administration::run(&context, Access::Read, work).await
 }
 
-/// Runs `undo`.
-///
-/// An *action* is the changes that an operator has made in one step, such as the bans of one selection in the console.
 pub(crate) async fn undo(context: Context, args: Undo) -> anyhow::Result<Exit> {
     let mut is_partial = false;
     let work = async |settings: &Settings| {
         let relay = &settings.relay;
         let number = args.change;
         let action = relay.action_of(number);
-        // With `--action`, undo every change of the action that can be undone. Otherwise undo only the named one.
         let undoable = action.iter().filter(|made| args.action && made.is_undoable);
         let mut numbers: Vec<_> = undoable.map(|made| made.number).collect();
         if numbers.is_empty() {
             numbers.push(number);
         }
 
-        // `remaining` has the action's changes that will still be in effect after the undo. They are found first,
-        // because the history has a limited length, and the undo may push the action out of it.
-        let mut remaining = action
+        // The changes that will stay in effect are found first, because the history has a limited
+        // length, and the undo may push the action out of it.
+        let mut still_in_effect = action
             .first()
             .map_or_else(Vec::new, |first| relay.not_undone(first.action));
-        remaining.retain(|number| !numbers.contains(number));
+        still_in_effect.retain(|number| !numbers.contains(number));
 
-        // The undo is a new action. `first_new` is the number of its first change.
-        let first_new = relay.undo_all(&numbers).await?;
+        let first_undo_change = relay.undo_all(&numbers).await?;
         if !args.action {
-            if !remaining.is_empty() {
+            if !still_in_effect.is_empty() {
                 eprintln!(
                     "note: this undoes one of an action's {} changes; `esker undo {number} --action` undoes the rest",
                     action.len()
                 );
             }
-            return settings.report(first_new).await;
+            return settings.report(first_undo_change).await;
         }
 
-        // Wait until the new changes are carried out, and print them. Then name the old ones that were spared.
-        let new_ones: Vec<_> = relay
-            .action_of(first_new)
+        let undo_changes: Vec<_> = relay
+            .action_of(first_undo_change)
             .iter()
             .map(|made| made.number)
             .collect();
-        settings.report_all(&new_ones).await?;
-        for made in action.iter().filter(|made| remaining.contains(&made.number)) {
+        settings.report_all(&undo_changes).await?;
+        for made in action
+            .iter()
+            .filter(|made| still_in_effect.contains(&made.number))
+        {
             eprintln!(
                 "change {} was not undone, because its entry was changed since: {}",
                 made.number,
@@ -163,7 +152,6 @@ pub(crate) async fn undo(context: Context, args: Undo) -> anyhow::Result<Exit> {
     })
 }
 
-/// Runs `purge`.
 pub(crate) async fn purge(context: Context, args: Purge) -> anyhow::Result<Exit> {
     let work = async |settings: &Settings| {
         // A purge is a change too: its entry is the number of the earlier change, and its value is a denial without a
@@ -177,7 +165,7 @@ pub(crate) async fn purge(context: Context, args: Purge) -> anyhow::Result<Exit>
         // The files are counted first, because the relay may delete them as soon as the change is stored.
         let files = settings.relay.count_files(&change).await?;
         if !args.yes {
-            confirm(&events_and_files(held, files)).await?;
+            confirm_deletion(&events_and_files(held, files)).await?;
         }
 
         let number = settings.relay.change(change).await?;
@@ -187,19 +175,18 @@ pub(crate) async fn purge(context: Context, args: Purge) -> anyhow::Result<Exit>
     administration::run(&context, Access::Change, work).await
 }
 
-/// Asks the user to confirm the deletion of `held`, a text such as "2 events and 1 file". Fails if the user declines,
-/// or if there is no terminal.
-async fn confirm(held: &str) -> anyhow::Result<()> {
+/// Fails if the user declines, or if there is no terminal.
+async fn confirm_deletion(what: &str) -> anyhow::Result<()> {
     if !io::stdin().is_terminal() {
-        return Err(Usage(format!("this deletes {held} forever; confirm with --yes")).into());
+        return Err(Usage(format!("this deletes {what} forever; confirm with --yes")).into());
     }
 
-    eprintln!("Delete {held} forever? [y/N]");
+    eprintln!("Delete {what} forever? [y/N]");
     // Unlike a blocking task, a thread does not keep the program alive after Ctrl-C.
-    let (sender, answer) = tokio::sync::oneshot::channel();
+    let (sender, line) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || sender.send(io::stdin().lines().next()));
-    let answer = answer.await?.transpose()?.unwrap_or_default();
-    if !["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
+    let line = line.await?.transpose()?.unwrap_or_default();
+    if !["y", "yes"].contains(&line.trim().to_lowercase().as_str()) {
         bail!("nothing was deleted");
     }
     Ok(())

@@ -1,28 +1,25 @@
 //! `esker check`: verifies a store's file, events, indexes and relay state, and optionally repairs them.
 //!
-//! Each problem is a *finding* in one [`Part`] of the store. A finding about the file's structure ends the check,
-//! because nothing else can be trusted then.
+//! Each problem is a [`Finding`] in one [`Part`] of the store. A finding about the file's structure
+//! ends the check, because nothing else can be trusted then.
 //!
-//! A finding is *mended* if this run has repaired it. To *set aside* a damaged event is to move it out of the store and
-//! keep its bytes. A *job database* is a store that has queues but no events.
-//!
-//! The parts include `File` (the database file), `Events` (their JSON, ids and signatures), `Index` and `Log`.
-//! `--repair` can rebuild all parts except `File`, `Events` and `Rules`. This command also reports the relay's problems
-//! under `Rules`, unless they concern derived data. A store's *coordination* side has its queues and streams.
+//! `--repair` can rebuild all parts except `File`, `Events` and `Rules`. The relay's problems are
+//! reported under `Rules`, unless they concern derived data.
 
-use std::{collections::BTreeMap, time::Instant};
+mod findings;
+
+use std::time::Instant;
 
 use esker_db_sqlite::ensure_log_present;
 use esker_events_api::{Check, CheckReport, EventStore, Finding, Part, Reporter, check::found};
 use esker_support::format::counted;
-use indicatif::ProgressBar;
-use serde_json::json;
 
+use self::findings::Findings;
 use crate::{
     administration,
     context::Context,
     exit::Exit,
-    media, output, progress,
+    media, output,
     quarantine::damaged,
     store::{self, Access, OpenStore, Purpose, jobs_only},
     table,
@@ -60,32 +57,6 @@ pub(crate) struct CheckArgs {
     no_verify: bool,
 }
 
-/// The most findings of one part that are printed. The others are only counted.
-const MAX_FINDINGS_SHOWN: usize = 20;
-
-/// The findings so far.
-struct Findings {
-    bar: ProgressBar,
-    /// True with `--json`.
-    json: bool,
-    parts: BTreeMap<Part, PartCounts>,
-    /// The findings for the JSON report. Without `--json`, each finding is printed at once instead.
-    shown: Vec<Finding>,
-    /// The number of damaged events that were set aside.
-    aside: usize,
-    /// The number of uploaded files that were checked.
-    files: u64,
-}
-
-/// The number of findings in one part of the store.
-#[derive(Default)]
-struct PartCounts {
-    found: usize,
-    /// Those that were repaired, or set aside.
-    mended: usize,
-}
-
-/// Runs the command.
 pub(crate) async fn run(context: Context, mut args: CheckArgs) -> anyhow::Result<Exit> {
     args.repair |= args.set_aside;
     let access = if args.repair { Access::Change } else { Access::Read };
@@ -96,14 +67,7 @@ pub(crate) async fn run(context: Context, mut args: CheckArgs) -> anyhow::Result
         repair: args.repair,
         signatures: !args.no_verify,
     };
-    let mut findings = Findings {
-        bar: progress::count(Some(0), context.json),
-        json: context.json,
-        parts: BTreeMap::new(),
-        shown: Vec::new(),
-        aside: 0,
-        files: 0,
-    };
+    let mut findings = Findings::new(context.json);
 
     let done = context
         .unless_interrupted(check_store(
@@ -121,7 +85,7 @@ pub(crate) async fn run(context: Context, mut args: CheckArgs) -> anyhow::Result
 
     // A damaged file may have no readable statistics, and its findings must still be reported.
     let events = match store.events().stats().await {
-        Err(_) if findings.parts.contains_key(&Part::File) => 0,
+        Err(_) if findings.has_damaged_file() => 0,
         stats => stats?.events,
     };
 
@@ -136,25 +100,22 @@ pub(crate) async fn run(context: Context, mut args: CheckArgs) -> anyhow::Result
     }
     store.close().await;
 
-    let is_sound = findings
-        .parts
-        .values()
-        .all(|counts| counts.found == counts.mended);
+    let is_sound = findings.are_all_mended();
     if context.json {
         output::line(format_args!("{:#}", findings.to_json(events)))?;
-    } else if store.is_jobs_only {
+    } else if store.is_job_database {
         output::line(format_args!(
             "checked the job database: {}",
             findings.summary(args.repair)
         ))?;
     } else {
-        if findings.files > 0 {
+        if findings.files_checked > 0 {
             let scope = match (context.config.media.enabled, args.no_verify) {
                 (false, _) => " (records only, because `media.enabled` is off)",
                 (true, true) => " (sizes only)",
                 (true, false) => "",
             };
-            let files = counted(findings.files, "uploaded file");
+            let files = counted(findings.files_checked, "uploaded file");
             output::line(format_args!("checked {files}{scope}"))?;
         }
 
@@ -176,20 +137,20 @@ async fn check_store(
     sets_aside: bool,
     findings: &mut Findings,
 ) -> anyhow::Result<()> {
-    if store.is_jobs_only {
+    if store.is_job_database {
         return check_job_database(context, store, check, findings).await;
     }
 
     let store = store.events().as_ref();
     store.check(check, &mut |report| findings.record(report)).await?;
-    if findings.parts.contains_key(&Part::File) {
+    if findings.has_damaged_file() {
         return Ok(());
     }
 
-    // The state of rooms (NIP-29 groups) is stored in events. The relay's check must see a damaged one before it is set
-    // aside, so the damaged events are only listed at this point.
+    // The state of rooms is stored in events. The relay's check must see a damaged one before it is
+    // set aside, so the damaged events are only listed at this point.
     let damaged = damaged(store).await?;
-    findings.files = check_relay(context, store, check, sets_aside, &mut |report| {
+    findings.files_checked = check_relay(context, store, check, sets_aside, &mut |report| {
         findings.record(report);
     })
     .await?;
@@ -198,7 +159,6 @@ async fn check_store(
         if sets_aside {
             quarantine.set_aside(damaged.clone()).await?;
         }
-        // Count the damaged events that have left the store since they were listed.
         let moved = damaged.len().saturating_sub(quarantine.damaged().await?.len());
         if moved > 0 {
             // The index rows of the moved events are stray now. A second pass removes them silently.
@@ -207,7 +167,7 @@ async fn check_store(
                 ..check
             };
             store.check(second_pass, &mut drop).await?;
-            findings.set_aside(moved);
+            findings.record_set_aside(moved);
         }
     }
 
@@ -234,7 +194,7 @@ async fn check_job_database(
 ) -> anyhow::Result<()> {
     jobs_only::check(store, &mut |report| findings.record(report)).await?;
     // `coordination` fails for the tables of an older release. Stop then, because opening them would upgrade them.
-    if store.coordination().is_err() || findings.parts.contains_key(&Part::File) {
+    if store.coordination().is_err() || findings.has_damaged_file() {
         return Ok(());
     }
 
@@ -249,7 +209,7 @@ async fn check_job_database(
     checked
 }
 
-/// Checks that no counter of job ids or stream offsets *lags*, which means that it is below a number in use (DB-33).
+/// Checks that no counter of job ids or stream offsets is below a number in use (DB-33).
 async fn check_counters(store: &OpenStore, check: Check, report: Reporter<'_>) -> anyhow::Result<()> {
     let Ok(coordination) = store.coordination() else {
         return Ok(());
@@ -312,83 +272,4 @@ async fn check_relay(
         found(report, Part::Rules, text, false);
     }
     Ok(files)
-}
-
-impl Findings {
-    /// Shows progress, or counts a finding and shows it.
-    fn record(&mut self, report: CheckReport) {
-        match report {
-            CheckReport::Progress { part, done, total } => {
-                self.bar.set_message(part.name());
-                self.bar.set_length(total);
-                self.bar.set_position(done);
-            }
-            CheckReport::Found(finding) => {
-                let counts = self.parts.entry(finding.part).or_default();
-                counts.found += 1;
-                counts.mended += usize::from(finding.is_mended);
-                if counts.found > MAX_FINDINGS_SHOWN {
-                    return;
-                }
-
-                if self.json {
-                    self.shown.push(finding);
-                    return;
-                }
-                let mended = if finding.is_mended { "repaired: " } else { "" };
-                let text = output::printable(&finding.text);
-                // A closed output is noticed at the end.
-                let _ = self
-                    .bar
-                    .suspend(|| output::line(format_args!("{}: {mended}{text}", finding.part.name())));
-            }
-        }
-    }
-
-    /// Counts damaged events as mended, because they were moved out of the store.
-    fn set_aside(&mut self, events: usize) {
-        let counts = self.parts.entry(Part::Events).or_default();
-        counts.mended = (counts.mended + events).min(counts.found);
-        self.aside = events;
-    }
-
-    fn to_json(&self, events: u64) -> serde_json::Value {
-        let to_json = |finding: &Finding| json!({ "part": finding.part.name(), "problem": finding.text, "mended": finding.is_mended });
-        let findings: Vec<_> = self.shown.iter().map(to_json).collect();
-        json!({
-            "events": events,
-            "found": self.parts.values().map(|counts| counts.found).sum::<usize>(),
-            "mended": self.parts.values().map(|counts| counts.mended).sum::<usize>(),
-            "set_aside": self.aside,
-            "findings": findings,
-        })
-    }
-
-    /// Describes the number of findings in each part. `repair` is true if this run has had `--repair`.
-    fn summary(&self, repair: bool) -> String {
-        if self.parts.is_empty() {
-            return "no problems found".to_owned();
-        }
-
-        let mut parts = Vec::new();
-        let mut can_be_mended = false;
-        for (part, PartCounts { found, mended }) in &self.parts {
-            let name = part.name();
-            let number = table::number(*found as u64);
-            parts.push(match mended {
-                0 => format!("{name} {number}"),
-                _ if *part == Part::Events => format!("{name} {number} ({} set aside)", self.aside),
-                mended if mended == found => format!("{name} {number} (repaired)"),
-                mended => format!("{name} {number} ({} repaired)", table::number(*mended as u64)),
-            });
-            can_be_mended |= !repair && !matches!(part, Part::File | Part::Events | Part::Rules);
-        }
-
-        let hint = if can_be_mended {
-            "; run `esker check --repair` to fix what can be rebuilt"
-        } else {
-            ""
-        };
-        format!("found problems: {}{hint}", parts.join(", "))
-    }
 }

@@ -29,7 +29,6 @@ Examples:
   esker compact --json | jq '.before - .after'")]
 pub(crate) struct Compact {}
 
-/// Runs the command.
 pub(crate) async fn run(context: Context, Compact {}: Compact) -> anyhow::Result<Exit> {
     let store = store::open(&context.config, Purpose::Events, Access::Change).await?;
 
@@ -39,8 +38,8 @@ pub(crate) async fn run(context: Context, Compact {}: Compact) -> anyhow::Result
         bar.set_position(done);
     };
     let compacting = async {
-        // A job database has queues but no events. `jobs_only::compact` opens it by itself.
-        if store.is_jobs_only {
+        // `jobs_only::compact` opens the database by itself.
+        if store.is_job_database {
             store.close().await;
             return jobs_only::compact(&context.config, &mut report).await;
         }

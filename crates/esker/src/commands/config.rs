@@ -16,7 +16,7 @@ pub(crate) struct ConfigArgs {
     reference: bool,
 }
 
-/// Runs the command. It fails if any file that `serve` would read is invalid, including those of `[[host]]`.
+/// Fails if any file that `serve` would read is invalid, including those of `[[host]]`.
 pub(crate) fn run(context: &Context, args: &ConfigArgs) -> anyhow::Result<Exit> {
     hosts::load(&context.config)?;
     if args.reference {

@@ -1,14 +1,9 @@
 //! `esker copy`: copies a relay's events and state into another store, while the relay runs (RELAY-103).
 //!
-//! [`StoreCopy`] does the copying. It reads events from the source's change log, and saves its position there, so that
-//! the next run resumes. The rest of the state, such as settings and jobs, is compared and copied as a whole, after the
-//! events. This file opens both stores, drives the copy, and reports what was left out.
-//!
-//! The *change log* lists a store's accepted events and removals in commit order. Its *epoch* is a random number that
-//! identifies the store. A *job database* is a store that has queues but no events.
-//!
-//! *Apps* are programs other than the relay that use the store's job queues and streams, which together are its
-//! *coordination* tables. The *quarantine* holds the events that a ban or a retention rule has hidden.
+//! [`StoreCopy`] does the copying. It reads events from the source's change log, and saves its
+//! position there, so that the next copy resumes. The rest of the state, such as settings and jobs,
+//! is compared and copied as a whole, after the events. This file opens both stores, drives the
+//! copy, and reports what was left out.
 
 use std::{
     fs::File,
@@ -17,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use crate::backup::uploads::mirror;
+use crate::backup::uploads::fill_media_folder;
 use anyhow::Context as _;
 use esker_coord::Location;
 use esker_relay::internal::{CopySource, StoreCopy, copy_store, events_and_files, is_same_store};
@@ -74,13 +69,11 @@ const STATE_PAUSE_FACTOR: u32 = 10;
 /// changes of jobs, which do not wake it.
 const STATE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The most names that are printed of the queues, streams or schedules that were not copied.
 const MAX_NAMES_SHOWN: usize = 3;
 
 const SAME_STORE: &str = "the source and destination are the same store, or one is a file copy of the other; choose a \
     different destination";
 
-/// Runs the command.
 pub(crate) async fn run(context: Context, args: Copy) -> anyhow::Result<Exit> {
     let to = location::parse(&args.to)?;
     let from = store::configured(&context.config)?;
@@ -92,25 +85,25 @@ pub(crate) async fn run(context: Context, args: Copy) -> anyhow::Result<Exit> {
 
     // The copy saves its position in a live source. A backup is only read, so the destination saves the position
     // under the hash of the file. A job database is identified by the hash of its name.
-    let (access, mut kind) = match &from {
+    let (access, mut source_kind) = match &from {
         _ if args.follow => (Access::Change, CopySource::Relay),
         Location::Sqlite { path, .. } if store::is_backup(&from) => {
-            (Access::Read, CopySource::Backup(hash(File::open(path)?)?))
+            (Access::Read, CopySource::Backup(source_id(File::open(path)?)?))
         }
         _ => (Access::Inspect, CopySource::Relay),
     };
     let source = store::open(&context.config, Purpose::Administration, access).await?;
-    if source.is_jobs_only {
-        kind = CopySource::JobDatabase(hash(store_name(&from).unwrap_or_default().as_bytes())?);
+    if source.is_job_database {
+        source_kind = CopySource::JobDatabase(source_id(store_name(&from).unwrap_or_default().as_bytes())?);
     }
 
-    let target = open_target(&context.config, &to, kind).await?;
+    let target = open_target(&context.config, &to, source_kind).await?;
     // Two URLs may lead to one database.
-    if target.is_jobs_only && is_same_store(source.coordination()?, target.coordination()?).await? {
+    if target.is_job_database && is_same_store(source.coordination()?, target.coordination()?).await? {
         return Err(Usage(SAME_STORE.into()).into());
     }
 
-    let exit = match copy(&context, &args, kind, &source, &target).await {
+    let exit = match copy(&context, &args, source_kind, &source, &target).await {
         Ok(exit @ (Exit::Done | Exit::Partly)) => copy_media(&context.config, &to, &target, exit).await,
         other => other,
     };
@@ -119,11 +112,10 @@ pub(crate) async fn run(context: Context, args: Copy) -> anyhow::Result<Exit> {
     exit
 }
 
-/// Opens or creates the destination. If the source is a job database, only the tables for coordination are created, and
-/// none for events (RELAY-150).
-async fn open_target(config: &Config, to: &Location, kind: CopySource) -> anyhow::Result<OpenStore> {
-    // `Access::Announce` creates a missing store, and tells the user so.
-    if !matches!(kind, CopySource::JobDatabase(_)) {
+/// Opens or creates the destination. The copy of a job database gets no tables for events
+/// (RELAY-150).
+async fn open_target(config: &Config, to: &Location, source_kind: CopySource) -> anyhow::Result<OpenStore> {
+    if !matches!(source_kind, CopySource::JobDatabase(_)) {
         return store::open_at(config, to, Purpose::Administration, Access::Announce).await;
     }
 
@@ -134,7 +126,7 @@ async fn open_target(config: &Config, to: &Location, kind: CopySource) -> anyhow
 }
 
 /// Hashes a source's content or name, to identify a source that has no change log of its own.
-fn hash(content: impl io::Read) -> io::Result<u64> {
+fn source_id(content: impl io::Read) -> io::Result<u64> {
     let mut file = BufReader::with_capacity(1 << 20, content);
     let mut hasher = Sha256::new();
     while !file.fill_buf()?.is_empty() {
@@ -151,7 +143,7 @@ fn hash(content: impl io::Read) -> io::Result<u64> {
 async fn copy(
     context: &Context,
     args: &Copy,
-    kind: CopySource,
+    source_kind: CopySource,
     source: &OpenStore,
     target: &OpenStore,
 ) -> anyhow::Result<Exit> {
@@ -164,7 +156,7 @@ async fn copy(
     let mut copy = copy_store(
         administration::relay(&context.config, source)?,
         stores,
-        kind,
+        source_kind,
         args.with_apps,
     )
     .await?;
@@ -186,7 +178,6 @@ async fn copy(
             next_sweep = Instant::now() + sweep_period;
         }
 
-        // Copy one page of the change log. The *offset* is the copy's position in that log.
         let has_caught_up = copy.copy_events().await?;
         let offset = copy.offset().unsigned_abs();
         bar.set_length(bar.length().unwrap_or(0).max(offset));
@@ -202,17 +193,16 @@ async fn copy(
             return Ok(Exit::Interrupted);
         }
 
-        // With `--follow`, copy the state if that is due, and wait for more to do.
         if has_caught_up {
             let now = Instant::now();
-            let is_due = next_state_copy <= now;
-            if is_due {
+            let is_state_copy_due = next_state_copy <= now;
+            if is_state_copy_due {
                 copy.copy_state().await?;
                 next_state_copy = Instant::now() + STATE_PAUSE_FACTOR * now.elapsed();
             }
             // After a copy of the state, sleep until the next poll. If this round came too early for one, sleep only
             // until it is due.
-            let wake_at = if is_due {
+            let wake_at = if is_state_copy_due {
                 next_state_copy.max(now + STATE_POLL_INTERVAL)
             } else {
                 next_state_copy
@@ -239,10 +229,9 @@ async fn report_omissions(copy: &StoreCopy, target: &OpenStore, with_apps: bool)
         eprintln!("the destination's quarantine has {}", events(hidden));
     }
     for (kind, names) in copy.left_behind().await? {
-        eprintln!("{}; --all copies them too", left_behind(kind, &names));
+        eprintln!("{}; --all copies them too", left_behind_note(kind, &names));
     }
 
-    // An *omission* is a message about something that should have been copied, but could not be.
     let omissions = copy.omissions();
     for omission in &omissions {
         eprintln!("{}", printable(omission));
@@ -284,9 +273,9 @@ async fn copy_media(config: &Config, to: &Location, target: &OpenStore, exit: Ex
         }
         problems
     } else {
-        // PostgreSQL has no folder of its own, so the files stay. With no folders to copy from (`&[]`), `mirror` only
-        // checks that `folder` has the files that the destination lists.
-        let files = mirror(&**target.events(), &[], &folder, None, Transfer::Copy).await?;
+        // PostgreSQL has no folder of its own, so the files stay. Without sources, this only checks
+        // that `folder` has the files that the destination lists.
+        let files = fill_media_folder(&**target.events(), &[], &folder, None, Transfer::Copy).await?;
         if folder.is_dir() {
             eprintln!(
                 "the uploaded files stay in {}; name it in `media.folder`, or copy its content to a bucket",
@@ -302,8 +291,7 @@ async fn copy_media(config: &Config, to: &Location, target: &OpenStore, exit: Ex
     Ok(if problems.is_empty() { exit } else { Exit::Partly })
 }
 
-/// Says that the queues, streams or schedules with these names were not copied.
-fn left_behind(kind: &str, names: &[String]) -> String {
+fn left_behind_note(kind: &str, names: &[String]) -> String {
     let shown: Vec<_> = names
         .iter()
         .take(MAX_NAMES_SHOWN)

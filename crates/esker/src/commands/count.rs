@@ -22,7 +22,6 @@ pub(crate) struct Count {
     filters: Vec<String>,
 }
 
-/// Runs the command.
 pub(crate) async fn run(context: Context, args: Count) -> anyhow::Result<Exit> {
     let filters = context.filters(&args.filters)?;
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;

@@ -7,7 +7,7 @@ use esker_support::time::ensure_seconds;
 use serde_json::json;
 
 use crate::{
-    administration::has_records,
+    administration::has_room_records,
     context::Context,
     exit::{Exit, Usage},
     filters, output, quarantine,
@@ -38,7 +38,6 @@ pub(crate) struct Delete {
     dry_run: bool,
 }
 
-/// Runs the command.
 pub(crate) async fn run(context: Context, args: Delete) -> anyhow::Result<Exit> {
     let filters = filters_of(&context, &args)?;
     let access = Access::read_if(args.dry_run);
@@ -87,9 +86,8 @@ fn filters_of(context: &Context, args: &Delete) -> Result<Filters, Usage> {
 
 /// Deletes the matching events, or only counts them. Returns their number.
 async fn delete(store: &dyn EventStore, filters: Filters, dry_run: bool) -> anyhow::Result<u64> {
-    // A room is a NIP-29 group. The events that hold its state, called records, are spared, because a private room
-    // would be public without them.
-    let filters = if has_records(store).await? {
+    // The records of rooms are spared, because a private room would be public without them.
+    let filters = if has_room_records(store).await? {
         filters.iter().cloned().map(without_records).collect()
     } else {
         filters
@@ -97,8 +95,7 @@ async fn delete(store: &dyn EventStore, filters: Filters, dry_run: bool) -> anyh
 
     let filters: Filters = filters.iter().cloned().map(without_withdrawals).collect();
 
-    // The quarantine has the events that a ban hides. They are deleted too, because undoing the ban would bring them
-    // back.
+    // Events in the quarantine are deleted too, because undoing the ban would bring them back.
     let hidden = quarantine::delete(store, &filters, dry_run).await?;
     if dry_run {
         return Ok(hidden + store.count(filters).await?);

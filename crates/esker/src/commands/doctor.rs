@@ -1,7 +1,6 @@
 //! `esker doctor`: checks a set-up, and names the remedy for each problem (RELAY-74 to 78).
 //!
-//! Each check yields a `Finding`: a status, what was found, and a remedy. A *job database*, which is an app's store
-//! with queues but no events, gets the checks of `esker-jobs` instead of those for a relay.
+//! A job database gets the checks of `esker-jobs` instead of those for a relay.
 
 mod clock;
 mod http;
@@ -47,7 +46,6 @@ Examples:
   esker doctor --json | jq '.checks[] | select(.status != \"ok\")'")]
 pub(crate) struct Doctor {}
 
-/// Runs the command.
 pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let jobs = crate::cli::jobs::context(&context)?;
     if context
@@ -79,14 +77,11 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
     let store = store::configured(config)?;
     let url = config.parsed_url();
 
-    // `document` is the relay's information document (NIP-11), or `None` if no relay answers. Later checks use it, and
-    // the relay's process.
-    let (relay, document) = local::check(config, listen, url.clone().and_then(Result::ok)).await;
-    let process = document.as_ref().and_then(|_| Process::listening_on(listen));
+    let (relay, info_document) = local::check(config, listen, url.clone().and_then(Result::ok)).await;
+    let process = info_document.as_ref().and_then(|_| Process::listening_on(listen));
     let mut findings = vec![configuration(config, process.as_ref()), relay];
 
-    // `skew` is the difference between this machine's clock and that of the server at the public URL.
-    let (public, skew) = public::check(config, listen, url.clone(), document.as_ref()).await;
+    let (public, clock_skew) = public::check(config, listen, url.clone(), info_document.as_ref()).await;
     findings.extend(public);
     findings.extend(outbound_proxy::check(config).await);
 
@@ -94,7 +89,7 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
 
     findings.push(machine::open_files(config, process.as_ref()));
     findings.push(FreeSpace::of(config, &store).check());
-    findings.push(clock::check(skew));
+    findings.push(clock::check(clock_skew));
     findings.extend(programs::check(config, process.as_ref()));
     match &store {
         Location::Sqlite { path, .. } => findings.push(machine::store_file(config, path, process.as_ref())),
@@ -121,7 +116,7 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
         findings.extend(kept_limits(config, store).await);
     }
 
-    if document.is_some() {
+    if info_document.is_some() {
         local::add_report(&mut findings, listen, url.and_then(Result::ok)).await;
     }
 
@@ -133,8 +128,7 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
         findings.extend(acme_checks::findings(config));
     }
 
-    // Each `[[host]]` is another relay on the same port, with a configuration file of its own. It is not checked, but
-    // the finding gives the command that does so.
+    // Another relay of this process is not checked, but the finding gives the command that does so.
     for (other, _) in hosts::load(config)? {
         let shared = format!(
             "doctor --set listen={} --set proxy.header={}",

@@ -55,7 +55,6 @@ fn looks_like_filter(name: &str) -> bool {
     inner.is_some_and(|inner| inner.contains('"') || name.ends_with(['}', ']']))
 }
 
-/// Runs the command.
 pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> {
     if looks_like_filter(&args.file.to_string_lossy()) {
         return Err(Usage(

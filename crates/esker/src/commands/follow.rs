@@ -2,14 +2,10 @@
 //!
 //! It reads the store's change log. With `--consumer`, it saves its position in the store under that name.
 //!
-//! A *position* is an offset in that log together with the log's *epoch*, a number that changes when the store is
-//! restored. A `LogTail` reads the log page by page from a position, and waits for new changes. The store has *gone
-//! back* if a fail-over or a restore has lost changes that were already read.
-//!
 //! # Invariants
 //!
-//! - A position is saved only after the events before it are handled, so after a crash an event may be handled twice,
-//!   but none is skipped.
+//! - A position is saved only after the events before it are handled, so after a crash an event may
+//!   be handled twice, but none is skipped.
 //! - With `--exec`, the position is saved after each event, and otherwise after each page.
 
 use std::{future::pending, io::ErrorKind, pin::pin, process::Stdio, sync::Arc, time::Duration};
@@ -77,12 +73,10 @@ enum StartAt {
     Start,
 }
 
-/// The pauses before a failed command is run again.
-const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(1));
+const COMMAND_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(1));
 
 const WENT_BACK: &str = "warning: the store has failed over or was restored, and may have lost the last events that were read from it";
 
-/// Runs the command.
 pub(crate) async fn run(context: Context, mut args: Follow) -> anyhow::Result<Exit> {
     let filters = context.filters_or_all(&args.filter)?;
     if filters.iter().any(|filter| filter.limit.is_some()) {
@@ -104,8 +98,8 @@ pub(crate) async fn run(context: Context, mut args: Follow) -> anyhow::Result<Ex
     let open = move || store::open(config, Purpose::Events, access);
     let opening = async {
         let store = store::when_available(open).await?;
-        // A job database has queues but no tables for events. Wait until a relay has added them.
-        if !store.is_jobs_only {
+        // Wait until a relay has added the tables for events.
+        if !store.is_job_database {
             return Ok(store);
         }
         store.close().await;
@@ -118,11 +112,11 @@ pub(crate) async fn run(context: Context, mut args: Follow) -> anyhow::Result<Ex
         return Ok(Exit::Done);
     };
 
+    let allows_search = true;
     let follower = Follower {
         events: store.events(),
         context: &context,
-        // `true` enables filters with `search`.
-        matcher: Matcher::new(filters.clone().into(), true),
+        matcher: Matcher::new(filters.clone().into(), allows_search),
         args,
     };
     let exit = follower.run(&filters).await;
@@ -154,8 +148,8 @@ impl Follower<'_> {
     async fn run(&self, filters: &[Filter]) -> anyhow::Result<Exit> {
         let start = self.start_position().await?;
         let mut tail = LogTail::new(Arc::clone(self.events), Some(start)).only(filters);
-        // Resolves when the reader of standard output has gone, so that an idle command ends too.
-        let mut closed = pin!(output::closed());
+        // An idle command must also end when its reader has gone.
+        let mut output_closed = pin!(output::closed());
         let mut interrupt = self.context.interrupt.clone();
 
         while !self.context.interrupt.is_set() {
@@ -165,7 +159,7 @@ impl Follower<'_> {
             tokio::select! {
                 biased;
                 () = tail.wait() => {}
-                () = &mut closed, if self.args.exec.is_none() => break,
+                () = &mut output_closed, if self.args.exec.is_none() => break,
                 _ = interrupt.wait() => {}
             }
         }
@@ -174,12 +168,12 @@ impl Follower<'_> {
 
     /// Reads the next page of the change log, handles its events, and saves the position.
     async fn handle_page(&self, tail: &mut LogTail) -> anyhow::Result<Handled> {
-        let before = tail.position();
+        let page_start = tail.position();
         let changes = match self.retrying(async || tail.read().await).await? {
             Tailed::Changes(changes) => changes,
             Tailed::Broken(gap) => {
-                // The log cannot continue from `before`. If a database dump was restored, the consumer's saved position
-                // is the one from that dump, and has another epoch than `before`. Resume from such a position. Without
+                // The log cannot continue from `page_start`. If a database dump was restored, the consumer's saved position
+                // is the one from that dump, and has another epoch than `page_start`. Resume from such a position. Without
                 // one, give up.
                 let saved = match &self.args.consumer {
                     Some(consumer) => {
@@ -188,8 +182,8 @@ impl Follower<'_> {
                     }
                     None => None,
                 };
-                let Some(saved) =
-                    saved.filter(|saved| before.is_some_and(|before| before.epoch() != saved.epoch()))
+                let Some(saved) = saved
+                    .filter(|saved| page_start.is_some_and(|page_start| page_start.epoch() != saved.epoch()))
                 else {
                     bail!(
                         "cannot resume: {gap}; start over with --restart, and add --from start to get every stored event"
@@ -218,22 +212,19 @@ impl Follower<'_> {
                 return Ok(Handled::Stopped);
             }
 
-            // Save within the page if a command has handled the event, or if the user stops the program.
             let is_stopping = self.context.interrupt.is_set();
-            if let Some((before, offset)) = before.zip(accepted.offset)
+            if let Some((page_start, offset)) = page_start.zip(accepted.offset)
                 && (is_stopping || self.args.exec.is_some())
             {
-                // `at` combines the log's epoch with this event's offset.
-                self.save_position(before.at(offset)).await?;
+                self.save_consumer_position(page_start.at(offset)).await?;
             }
             if is_stopping {
                 return Ok(Handled::Stopped);
             }
         }
 
-        // The whole page is handled. Save its end, unless the tail has not moved.
-        if let Some(next) = tail.position().filter(|next| before != Some(*next)) {
-            self.save_position(next).await?;
+        if let Some(next) = tail.position().filter(|next| page_start != Some(*next)) {
+            self.save_consumer_position(next).await?;
         }
         Ok(Handled::Done)
     }
@@ -275,12 +266,11 @@ impl Follower<'_> {
             StartAt::Start => LogPosition::start(end.epoch(), end.offset()),
         };
         // The position is saved at once, so that no event is missed if the program ends before it has handled one.
-        self.save_position(chosen).await?;
+        self.save_consumer_position(chosen).await?;
         Ok(chosen)
     }
 
-    /// Saves the position, if there is a consumer.
-    async fn save_position(&self, position: LogPosition) -> anyhow::Result<()> {
+    async fn save_consumer_position(&self, position: LogPosition) -> anyhow::Result<()> {
         if let Some(consumer) = &self.args.consumer {
             self.retrying(async || self.log().save(consumer.clone(), position).await)
                 .await?;
@@ -297,7 +287,7 @@ impl Follower<'_> {
             };
         };
 
-        let mut backoff = BACKOFF;
+        let mut backoff = COMMAND_BACKOFF;
         loop {
             let problem = match execute(command, event).await {
                 Ok(None) => return Ok(Handled::Done),

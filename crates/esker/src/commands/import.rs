@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use esker_db_sqlite::other_processes;
 use esker_events_import::{ImportError, ImportSource, import};
 
-use self::{privacy::Gate, report::Report};
+use self::{privacy::PrivacyGate, report::Report};
 use crate::{
     administration,
     commands::room::replies,
@@ -56,7 +56,6 @@ pub(crate) struct Import {
     rejects: Option<PathBuf>,
 }
 
-/// Runs the command.
 pub(crate) async fn run(context: Context, args: Import) -> anyhow::Result<Exit> {
     let sources = args.files.into_iter().map(ImportSource::examine);
     let sources = sources.collect::<Result<Vec<_>, _>>()?;
@@ -68,11 +67,11 @@ pub(crate) async fn run(context: Context, args: Import) -> anyhow::Result<Exit> 
 
     // Any process may serve a store that is not a file.
     let is_shared = store::file(&context.config).is_none_or(|file| other_processes(&file).is_some());
-    // `Announce` creates a missing store and says so, because the path may be mistyped.
+    // A missing store is announced, because the path may be mistyped.
     let store = store::open(&context.config, Purpose::Events, Access::Announce).await?;
     let readership = administration::readership(&context.config, store.events()).await;
     readership.record().await?;
-    let gate = Gate::new(readership, args.include_private, is_shared);
+    let gate = PrivacyGate::new(readership, args.include_private, is_shared);
     let mut report = Report::new(rejects, gate, bar.clone());
     let start = store.events().log().end().await?.offset();
     store.events().observe(report.count_removals());
@@ -84,12 +83,12 @@ pub(crate) async fn run(context: Context, args: Import) -> anyhow::Result<Exit> 
 
     // Errors are kept until the store is closed and the report is printed. `Ok(None)` means that a step was skipped or
     // interrupted. After an unreadable source, the events so far are stored, so the bulk load is still finished.
-    let mut waited = Ok(());
+    let mut stored_deferred = Ok(());
     let mut finished = Ok(None);
     if matches!(imported, Ok(()) | Err(ImportError::Source(..))) {
         let is_complete = imported.is_ok() && !context.interrupt.is_set();
         let events = &**store.events();
-        waited = async {
+        stored_deferred = async {
             report.gate.close(events, is_complete).await?;
             waiting::finish(events, &mut report, start).await
         }
@@ -98,10 +97,9 @@ pub(crate) async fn run(context: Context, args: Import) -> anyhow::Result<Exit> 
         // This also carries out the requests to vanish, whose removals the report counts.
         finished = context.unless_interrupted(store.end_bulk_load()).await;
     }
-    // Release or reassign the held replies whose parents were imported. The result is a note about the rest.
-    let mut held = Ok(None);
+    let mut held_replies_note = Ok(None);
     if finished.as_ref().is_ok_and(Option::is_some) {
-        held = replies::settle(&**store.events()).await;
+        held_replies_note = replies::settle(&**store.events()).await;
     }
 
     store.close().await;
@@ -111,9 +109,9 @@ pub(crate) async fn run(context: Context, args: Import) -> anyhow::Result<Exit> 
     report.finish(context.json, interrupted)?;
     let has_private = report.explain_private();
     imported?;
-    waited?;
+    stored_deferred?;
     finished?;
-    if let Some(note) = held? {
+    if let Some(note) = held_replies_note? {
         eprintln!("{note}");
     }
     Ok(if interrupted {

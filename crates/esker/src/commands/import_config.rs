@@ -24,14 +24,12 @@ pub(crate) struct ImportConfig {
     file: PathBuf,
 }
 
-/// Runs the command.
 pub(crate) fn run(args: &ImportConfig, in_json: bool) -> anyhow::Result<Exit> {
     let path = &args.file;
     let text = esker_support::encoding::read_file(path)
         .with_context(|| format!("cannot read {}", path.display()))?;
     let translation = config::translate(&text, path).map_err(anyhow::Error::msg)?;
 
-    // Both formats have only the *chosen* keys: those that the translation has set, without the defaults.
     if in_json {
         output::line(json!({
             "config": translation.config.chosen_to_json(),

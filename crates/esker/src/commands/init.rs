@@ -1,13 +1,11 @@
 //! `esker init`: writes a configuration for a purpose (RELAY-70 to 73).
 //!
-//! The arguments and the answers to questions make a [`Recipe`], which yields the file's text. Nothing is written until
-//! that text has been checked as a configuration, and the user has agreed to replace an existing file. In this module,
-//! `before` is the configuration of the existing file with the flags applied, and `after` is the new one.
-//!
-//! A setting is *chosen* if the user has set it, so that it does not have its default. *The package* is Esker's system
-//! package, which has a systemd service and `/etc/esker.toml`. ACME is the protocol with which the relay gets its own
-//! TLS certificate, so that it needs no reverse proxy.
+//! The arguments and the user's replies to questions make a [`Recipe`], which yields the file's
+//! text. Nothing is written until that text has been checked as a configuration, and the user has
+//! agreed to replace an existing file. In this module and its children, `before` is the
+//! configuration of the existing file with the flags applied, and `after` is the new one.
 
+mod arguments;
 mod file;
 mod lost_settings;
 mod proxy;
@@ -16,26 +14,26 @@ mod recipe;
 mod start_service;
 mod steps;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::Context as _;
-use esker_nostr::{PublicKey, text::has_secret_key};
+use esker_nostr::text::has_secret_key;
 use serde_json::json;
 
 use self::{
+    arguments::{collect_recipe, load_before},
     lost_settings::LostSettings,
     proxy::Proxy,
-    recipe::{Purpose, Recipe, is_kept},
+    recipe::{Purpose, Recipe},
 };
 use crate::{
     acme_checks,
     commands::serve::peers,
     config::{Config, Sources},
     exit::{Exit, Usage},
-    filters, location,
+    location,
     output::{self, printable},
     package,
-    public_url::PublicUrl,
     secrets::without_password,
 };
 
@@ -96,7 +94,7 @@ pub(crate) struct Init {
     replace: bool,
 }
 
-/// Runs the command. `sources` has the global options, such as `--config` and `--set`.
+/// `sources` has the global options, such as `--config` and `--set`.
 pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::Result<Exit> {
     let path = sources.file.take().unwrap_or_else(|| "esker.toml".into());
     let exists = file::exists(&path)?;
@@ -114,16 +112,16 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
     }
 
     let before = load_before(args, exists.then_some(&*path), sources)?;
-    let recipe = recipe(args, &before)?;
+    let recipe = collect_recipe(args, &before)?;
     // Unless `listen` is chosen, a `ws://` URL on this machine also says where to listen.
     let local = recipe
         .url
         .local_address()
         .filter(|_| !before.origins.listen.is_chosen());
     let listen = local.map_or_else(|| before.listen_address(), Ok)?;
-    // `store` is `Some` only if a relative path of a SQLite file was made absolute.
-    let store = folder.and_then(|folder| location::anchored(&before.store, &folder));
-    let text = recipe.to_toml(&before, store.as_deref().unwrap_or(&before.store), listen);
+    let anchored_store = folder.and_then(|folder| location::anchored(&before.store, &folder));
+    let store = anchored_store.as_deref().unwrap_or(&before.store);
+    let text = recipe.to_toml(&before, store, listen);
 
     if has_secret_key(&text) {
         return Err(Usage("an argument contains a secret key, which you should never share".into()).into());
@@ -132,7 +130,7 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
     after
         .check_together()
         .context("nothing was written, because the new file would not be valid")?;
-    acme_checks::warn(&after);
+    acme_checks::print_warnings(&after);
 
     // If ACME newly turns on TLS, the relay itself listens on the URL's port, and cannot start while another program
     // has it.
@@ -164,7 +162,7 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
         None
     };
 
-    // Print the result, with sample configurations for a reverse proxy unless the relay serves TLS itself.
+    // Sample configurations for a reverse proxy are printed unless the relay serves TLS itself.
     let proxy = Proxy::new(&recipe.url, listen, &before.proxy.header).filter(|_| !after.tls.is_on());
     let start = || start_service::start(&path, listen, &recipe.url);
     if in_json {
@@ -184,19 +182,21 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
 
     output::line(format_args!(
         "Wrote {}: {}.",
-        shown(&path),
+        printable_path(&path),
         recipe.purpose.summary()
     ))?;
-    if let Some(store) = store {
+    if let Some(store) = anchored_store {
         output::line(format_args!("The store is {}.", printable(&store)))?;
     }
     if let Some(backup) = backup {
-        output::line(format_args!("The previous file is now {}.", shown(&backup)))?;
+        output::line(format_args!(
+            "The previous file is now {}.",
+            printable_path(&backup)
+        ))?;
     }
     losses.sentences().try_for_each(output::line)?;
 
-    // Start the service if `--start` demands it, or if the user of an interactive run agrees.
-    let starts = args.start || can_start && recipe.is_asked && questions::start()?;
+    let starts = args.start || can_start && recipe.is_interactive && questions::start()?;
     let link = starts.then(start).transpose()?;
     let state = steps::SetupState {
         config: &after,
@@ -219,132 +219,6 @@ fn warn_of_peers(config: &Config) {
     }
 }
 
-/// Loads the existing file, if any, and applies the flags. Environment variables are ignored, as they may hold
-/// passwords.
-fn load_before(args: &Init, existing: Option<&Path>, mut sources: Sources) -> Result<Config, Usage> {
-    // The new file keeps only some settings of `before` (`is_kept`), so a `--set` of any other would be lost.
-    let mut names = sources.sets.iter().filter_map(|set| set.split('=').next());
-    if let Some(name) = names.find(|name| !is_kept(name.trim())) {
-        return Err(Usage(format!(
-            "`init` does not take `--set {}`; add the key to the file afterwards",
-            printable(name)
-        )));
-    }
-
-    let flags = [
-        ("--listen", "listen", &args.listen),
-        ("--name", "relay.name", &args.name),
-        ("--lookup", "personal.lookup_relays", &args.lookup),
-    ];
-    let given = |(flag, key, value): (&str, _, &Option<String>)| Some((flag.to_owned(), key, value.clone()?));
-    sources.flags.extend(flags.into_iter().filter_map(given));
-
-    sources.without_variables = true;
-    // The null device stands in for a missing file. With `None`, `Config::load` would read ./esker.toml.
-    sources.file = Some(existing.map_or_else(|| PathBuf::from(crate::system::NULL_DEVICE), Path::to_owned));
-    Config::load(&sources).map_err(|Usage(problems)| {
-        let lines: Vec<_> = problems.lines().map(printable).collect();
-        Usage(lines.join("\n"))
-    })
-}
-
-/// Checks the arguments, and asks for the missing ones.
-fn recipe(args: &Init, before: &Config) -> anyhow::Result<Recipe> {
-    let invalid = |flag: &str, why: String| Usage(format!("{flag}: {}", printable(&why)));
-    let url = args.url.as_deref().map(url).transpose();
-    let url = url.map_err(|why| invalid("--url", why))?;
-    let operator = args.operator.as_deref().map(key).transpose();
-    let operator = operator.map_err(|why| invalid("--operator", why))?;
-    let members = keys(&args.member.join(",")).map_err(|why| invalid("--member", why))?;
-
-    let purpose = args.purpose.map_or_else(questions::purpose, Ok)?;
-    if purpose == Purpose::Public && !members.is_empty() {
-        let why = "anyone may write to a public relay, so it has no members";
-        return Err(invalid("--member", why.into()).into());
-    }
-
-    if purpose != Purpose::Personal && args.lookup.is_some() {
-        return Err(invalid(
-            "--lookup",
-            "only a personal relay fetches its owner's history".into(),
-        )
-        .into());
-    }
-
-    // A missing URL or operator makes the run interactive. Only then are the optional questions asked too.
-    let is_asked = url.is_none() || operator.is_none();
-    let mut recipe = Recipe {
-        purpose,
-        name: before.relay.name.clone(),
-        acme: args.acme,
-        shares_files_by_link: false,
-        is_asked: is_asked && questions::has_terminal(),
-        url: url.map_or_else(
-            || questions::url(before.relay.url.as_deref().unwrap_or_default()),
-            Ok,
-        )?,
-        operator: operator.map_or_else(|| questions::operator(&before.relay.pubkey.text), Ok)?,
-        members: match purpose {
-            Purpose::Family if is_asked && members.is_empty() => questions::members()?,
-            _ => members,
-        },
-    };
-    // A certificate can be ordered only for a `wss://` URL whose host is a name, and not an IP address.
-    if recipe.acme && !recipe.url.can_be_ordered() {
-        return Err(invalid("--acme", "it needs a `wss://` URL with a host name".into()).into());
-    }
-
-    if recipe.is_asked && args.name.is_none() {
-        recipe.name = questions::name(&recipe.name)?;
-    }
-    // Offer ACME if TLS is still off, and a public certificate authority would accept the URL.
-    if recipe.is_asked
-        && !recipe.acme
-        && !before.tls.is_on()
-        && recipe.url.suits_authority()
-        && cfg!(feature = "serve-tls")
-    {
-        recipe.acme = questions::acme(&recipe.url, &before.tls.acme_directory)?;
-    }
-    // A private relay's uploads are private too, unless the user lets anyone with the link read them (`media.by_link`).
-    if questions::has_terminal() && recipe.needs_by_link_choice(before) {
-        questions::explain_by_link();
-        recipe.shares_files_by_link = recipe.is_asked && questions::by_link()?;
-    }
-    Ok(recipe)
-}
-
-/// Parses the relay's public URL as a user types it.
-fn url(text: &str) -> Result<PublicUrl, String> {
-    let url = PublicUrl::parse(text).and_then(|url| match url {
-        _ if has_secret_key(text) => Err("it contains a secret key, which you should never share"),
-        _ if url.path.split('/').nth(1) == Some("admin") => Err("`/admin` is the path of the console"),
-        _ if url.host.starts_with("npub1") && !url.host.contains('.') => Err("it is a public key"),
-        // A local address without a scheme, such as `localhost:7777`, has no certificate, so it means `ws://`.
-        _ if url.is_loopback() && url.port != 443 && !text.contains("://") => Ok(PublicUrl {
-            is_encrypted: false,
-            ..url
-        }),
-        url => Ok(url),
-    });
-    url.map_err(|why| format!("this is not a valid URL for a relay: {why}"))
-}
-
-/// Parses a public key, and refuses a secret one without quoting it.
-fn key(text: &str) -> Result<PublicKey, String> {
-    if text.to_ascii_lowercase().contains("nsec1") {
-        return Err("this is a secret key, which you should never share; give the public key, npub1…".into());
-    }
-    filters::public_key(text.trim())
-}
-
-/// Parses public keys that are separated by commas or spaces.
-fn keys(text: &str) -> Result<Vec<PublicKey>, String> {
-    let words = text.split(|letter: char| letter == ',' || letter.is_whitespace());
-    words.filter(|word| !word.is_empty()).map(key).collect()
-}
-
-/// A path without control characters, for messages.
-fn shown(path: &Path) -> String {
+fn printable_path(path: &Path) -> String {
     printable(&path.to_string_lossy())
 }

@@ -66,7 +66,6 @@ pub(super) fn seconds(text: &str) -> Result<i64, &'static str> {
     parse_seconds::<u32>(text).map(i64::from)
 }
 
-/// Runs the command.
 pub(crate) async fn run(context: Context, args: InviteArgs) -> anyhow::Result<Exit> {
     let now = Clock::system().now();
     let url = Url::parse(context.config.relay.url.as_deref().unwrap_or_default());
@@ -85,10 +84,8 @@ pub(crate) async fn run(context: Context, args: InviteArgs) -> anyhow::Result<Ex
             invite.role = role;
             invite.member_secs = membership.filter(|seconds| *seconds > 0);
 
-            // This command may create the store. The invite is first tried on an empty store in memory, so that an
-            // invalid invite leaves no new store behind.
             let trial = async |empty: &Administration| Ok(empty.invite(invite.clone()).await?);
-            let access = administration::access_after(&context.config, trial).await?;
+            let access = administration::access_after_trial(&context.config, trial).await?;
             let work = async |settings: &Settings| create(settings, &invite, url.as_ref(), now).await;
             administration::run(&context, access, work).await
         }
@@ -102,8 +99,7 @@ pub(crate) async fn run(context: Context, args: InviteArgs) -> anyhow::Result<Ex
                 eprintln!("deleted the invite");
                 Ok(())
             };
-            // Unlike `administration::run`, this adds no relay state to a database that has only jobs.
-            administration::run_on_community(&context, Access::Change, work).await
+            administration::run_on_existing_community(&context, Access::Change, work).await
         }
     }
 }

@@ -28,7 +28,6 @@ pub(crate) struct Prune {
     dry_run: bool,
 }
 
-/// Runs the command.
 pub(crate) async fn run(context: Context, Prune { dry_run }: Prune) -> anyhow::Result<Exit> {
     let config = &context.config;
     for (found, remedy) in retention_warnings(&policies::retention(config)) {
@@ -43,9 +42,8 @@ pub(crate) async fn run(context: Context, Prune { dry_run }: Prune) -> anyhow::R
     };
     store.close().await;
 
-    // `by_rule` has one count for each `[[retention]]` rule, in order. `by_size` counts the removals for
-    // `events.kept_bytes`. `restored` counts the events that an earlier run has hidden, and that the rules keep again.
-    // `changes` has the numbers under which the relay's history lists the removals that went into the quarantine.
+    // `restored` counts the events that an earlier prune has hidden, and that the rules keep again.
+    // `changes` has the numbers of the removals that went into the quarantine.
     let Pruned {
         by_rule: removed,
         by_size,

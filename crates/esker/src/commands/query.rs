@@ -27,18 +27,17 @@ pub(crate) struct QueryArgs {
     filters: Vec<String>,
 }
 
-/// Runs the command.
 pub(crate) async fn run(context: Context, args: QueryArgs) -> anyhow::Result<Exit> {
     let filters = context.filters(&args.filters)?;
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
     let readership = administration::readership(&context.config, store.events()).await;
     let mut limited = 0;
-    // The path `-` is standard output. Neither the progress nor the number of events is shown.
+    let standard_output = Path::new("-");
     let (_, exit) = event_lines::write(
         &context,
         store.events().as_ref(),
         filters,
-        Path::new("-"),
+        standard_output,
         Limits::Counted(&readership, &mut limited),
         |_| (),
     )

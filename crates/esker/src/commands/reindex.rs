@@ -11,7 +11,6 @@ use crate::{
     store::{self, Access, Purpose},
 };
 
-/// Runs the command.
 pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let location = store::configured(&context.config)?;
     if matches!(location, Location::Memory) {
@@ -20,8 +19,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
 
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
     let folder = store::search_folder(&context.config, &location).context("the store's URL is invalid")?;
-    // A job database has no events, and so no index.
-    if store.is_jobs_only {
+    if store.is_job_database {
         store.close().await;
         if context.json {
             output::line(json!({ "index": null }))?;
@@ -37,15 +35,14 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let rebuilt = esker_events::internal::rebuild_search(store.events().as_ref(), &folder, report);
     let rebuilt = context.unless_interrupted(rebuilt).await;
     bar.finish_and_clear();
-    // `None` means that the user has interrupted the rebuild, and `false` that another process has the index open.
-    let Some(is_rebuilt) = rebuilt? else {
+    let Some(had_exclusive_access) = rebuilt? else {
         eprintln!("stopped; `esker reindex` or `esker serve` will resume the rebuild");
         return Ok(Exit::Interrupted);
     };
     store.close().await;
 
     anyhow::ensure!(
-        is_rebuilt,
+        had_exclusive_access,
         "another process is using the search index in {}; stop the relay first",
         folder.display()
     );

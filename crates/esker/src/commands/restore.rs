@@ -3,48 +3,38 @@
 //! The command has three forms. [`crate::backup::restore`] and the relay do most of their work.
 //!
 //! - [`replace`] swaps the SQLite file for a backup, and keeps the previous file beside it.
-//! - [`finish_in_place`] finishes a restore that another tool has made, such as `pg_restore`.
-//! - [`merge_from`] keeps the store, and only adds the events and uploaded files that it lacks.
-//!
-//! The *previous store* is the store as it was before the restore. A `Relay` in this file is not a server, but the
-//! open store of a relay with its configured rules.
-//!
-//! A *grant* is a membership or a role. A *job database* is a store that has queues but no events. *Offsets* are
-//! positions in streams and in the log of events, and *fences* are the fencing tokens of locks. Clients remember both,
-//! so their values must never be used twice.
+//! - [`in_place`] finishes a restore that another tool has made, such as `pg_restore`.
+//! - [`merge`] keeps the store, and only adds the events and uploaded files that it lacks.
 //!
 //! # Invariants
 //!
-//! - If the previous store can be read, its later decisions that permit less, such as bans, are repeated in the
-//!   restored one. This is called *carrying over*. Later members and roles need `--with-grants`.
-//! - After a restore, offsets and fences *jump* past any that the previous store may have handed out.
+//! - If the previous store can be read, its later decisions that permit less, such as bans, are
+//!   carried over. Later *grants*, which are memberships and roles, need `--with-grants`.
+//! - After a restore, offsets and fences jump past any that the previous store may have handed out,
+//!   because clients remember both.
 //! - A dry run does the same work on a temporary copy.
 
+mod in_place;
+mod merge;
 mod report;
 
 use std::path::Path;
 
-use crate::backup::{
-    BackupError,
-    restore::{RestoreMode, RestoreReport, Restorer, SourceStore},
-    uploads::mirror,
-};
+use self::{in_place::finish_in_place, merge::merge_from};
+use crate::backup::restore::{RestoreMode, RestoreReport, Restorer, SourceStore};
 use anyhow::{Context as _, bail};
 use esker_coord::Location;
-use esker_db_sqlite::{ensure_log_present, find_damage, other_processes};
-use esker_nostr::Filter;
-use esker_relay::internal::{Relay, accept_access, ensure_stopped, jump, merge, rotate_sessions};
+use esker_relay::internal::{Relay, accept_access};
 use serde_json::json;
-use tracing::subscriber::{NoSubscriber, with_default};
 
 use crate::{
-    administration::{self, events},
+    administration,
     commands::serve::policies,
     config::Config,
     context::Context,
     exit::{Exit, Usage},
     location, output,
-    store::{self, Access, FileCounts, OpenStore, Purpose, Transfer, jobs_only::JobDatabase, options},
+    store::{self, Access, OpenStore, Purpose, jobs_only::JobDatabase, options},
 };
 
 /// Arguments of `restore`.
@@ -93,7 +83,6 @@ pub(crate) struct Restore {
     accept_access: bool,
 }
 
-/// Runs the command.
 pub(crate) async fn run(context: Context, args: Restore) -> anyhow::Result<Exit> {
     // Leave the search index out, because the relay builds it again by itself.
     let mut config = context.config.clone();
@@ -198,9 +187,7 @@ async fn accept_access_rules(config: &Config, in_json: bool) -> anyhow::Result<E
 
 /// The store that a merge or a restore in place changes.
 enum RestoreTarget {
-    /// The configured store itself.
     Store(Box<OpenStore>),
-    /// The temporary copy of a dry run.
     DryRunCopy(Box<SourceStore>),
 }
 
@@ -214,7 +201,11 @@ impl RestoreTarget {
 
         let restorer = restorer(config, mode)?;
         let copy = match store::configured(config)? {
-            Location::Sqlite { .. } => restorer.copy_of_file(&restorer.file, &restorer.database).await,
+            Location::Sqlite { .. } => {
+                restorer
+                    .copy_of_file(&restorer.file, &restorer.database_options)
+                    .await
+            }
             location => {
                 let original = open_source(config, &location, mode).await?;
                 let copy = Box::pin(restorer.copy_of_relay(&original.relay)).await;
@@ -242,179 +233,6 @@ impl RestoreTarget {
     }
 }
 
-/// `--merge`: adds the backup's events and uploaded files that the store lacks, and prints the report.
-async fn merge_from(
-    config: &Config,
-    backup: &Location,
-    mode: RestoreMode,
-    in_json: bool,
-) -> anyhow::Result<Exit> {
-    if JobDatabase::find(config, backup).await?.is_some() {
-        bail!(Usage("that is the backup of a job database, and --merge brings back only events and uploaded files; nothing was changed".into()));
-    }
-
-    let target = Box::pin(RestoreTarget::open(config, mode)).await?;
-    let source = open_source(config, backup, mode).await?;
-    let merged = merge(&source.relay, &target.relay(config)?, mode.takes_grants).await;
-    source.relay.close().await;
-    let files = merge_files(config, backup, &target).await;
-    target.close().await;
-
-    // Errors are returned only here, after both stores are closed.
-    let merged = merged?;
-    let (files, problems) =
-        files.with_context(|| format!("brought back {}, but not all files", events(merged.merged)))?;
-    report::print_merge(&merged, files.added, &problems, config, mode, in_json)
-}
-
-/// Copies from the backup the uploaded files that the store has a record of, but whose bytes are lost.
-///
-/// A deleted file has no record, so it stays deleted. Returns the counts, and the problems that remain.
-async fn merge_files(
-    config: &Config,
-    backup: &Location,
-    target: &RestoreTarget,
-) -> anyhow::Result<(FileCounts, Vec<String>)> {
-    // Only a SQLite backup has a folder of uploaded files, and only a store with such a folder can take them.
-    let (Location::Sqlite { path, .. }, Some(folder)) = (backup, config.media_folder()) else {
-        return Ok(Default::default());
-    };
-    let source = store::media_folder(path);
-    let database = store::file(config);
-
-    // New files go to the owner of the SQLite file. On PostgreSQL they go to the folder's owner, so it must exist.
-    if database.is_none() && source.is_dir() && !folder.is_dir() {
-        bail!(
-            "there is no folder {}; mount it, or create it for the relay's user",
-            folder.display()
-        );
-    }
-
-    let store = match target {
-        RestoreTarget::Store(store) => store,
-        RestoreTarget::DryRunCopy(copy) => {
-            // Only count the files that would be copied. `relay.0` is the store of events, and `None` sets no owner.
-            let files = mirror(&*copy.relay.0, &[source], &folder, None, Transfer::DryRun).await?;
-            return Ok((files, Vec::from_iter(files.problem())));
-        }
-    };
-    store::fill_media(
-        store,
-        source,
-        &folder,
-        database.as_ref().unwrap_or(&folder),
-        Transfer::Merge,
-    )
-    .await
-}
-
-const LOST_WITH_LOG: &str = "the writes that were only in the missing write-ahead log are lost";
-
-/// `--in-place`: finishes a restore that another tool has made.
-async fn finish_in_place(
-    config: &Config,
-    previous: Option<&Location>,
-    mode: RestoreMode,
-) -> anyhow::Result<RestoreReport> {
-    // A running relay would go on with the rooms and the key that it has read.
-    let others = store::file(config).and_then(|file| other_processes(&file));
-    if let Some(others) = others.filter(|_| !mode.is_dry_run) {
-        bail!(BackupError::InUse(others));
-    }
-    #[cfg(feature = "postgres")]
-    if let Location::Postgres(url) = store::configured(config)?
-        && !mode.is_dry_run
-        && esker_db_postgres::is_in_use(&url)
-            .await
-            .with_context(|| esker_jobs::store::cannot_open_postgres(&url))?
-    {
-        bail!(
-            "a relay or an app has this store open; stop all its nodes and workers first, including frozen ones"
-        );
-    }
-
-    // A file without its write-ahead log normally cannot be opened. A restore accepts the loss, and warns of it below.
-    let mut config = config.clone();
-    let lacks_log = lacks_write_ahead_log(&config).await?;
-    config.sqlite.accept_missing_log |= lacks_log;
-    let config = &config;
-
-    let mut report = RestoreReport::default();
-    // A job database has no decisions to carry over, and must get no tables for events (RELAY-150).
-    if previous.is_none()
-        && JobDatabase::find(config, &store::configured(config)?)
-            .await?
-            .is_some()
-    {
-        if !mode.is_dry_run {
-            let store = store::open(config, Purpose::Coordination, Access::Change).await?;
-            // Make offsets and fences jump, and sign all operators out.
-            jump(store.coordination()?).await?;
-            rotate_sessions(store.coordination()?).await?;
-            store.close().await;
-        }
-        if lacks_log {
-            eprintln!("warning: {LOST_WITH_LOG}");
-        }
-        report.has_only_jobs = true;
-        return Ok(report);
-    }
-
-    let target = Box::pin(RestoreTarget::open(config, mode)).await?;
-    let restored = target.relay(config)?;
-    // A `Relay` is the store of events, the coordination store, and the configured rules.
-    let Relay(restored_events, coordination, _) = &restored;
-    // A relay behind a pooler may have no session of its own, and then only its lock shows it.
-    if store::file(config).is_none() && !mode.is_dry_run {
-        ensure_stopped(coordination).await?;
-    }
-    jump(coordination).await?;
-    if lacks_log {
-        let count = restored_events.count([Filter::default()].into()).await?;
-        eprintln!("warning: {LOST_WITH_LOG}; this file has {}", events(count));
-    }
-
-    if let Some(previous) = previous {
-        let previous = open_source(config, previous, mode).await;
-        let previous = previous.map_err(|error| BackupError::Relay(error.into()));
-        report.carry_over(previous, &restored, mode).await;
-    }
-
-    // Complete the report, and then sign all operators out of the console.
-    report.finish(&restored).await;
-    rotate_sessions(coordination).await?;
-    target.close().await;
-    Ok(report)
-}
-
-/// Returns `true` if the store is a SQLite file that was copied without its write-ahead log.
-///
-/// Such a file is either a consistent earlier state or damaged. This fails for a damaged one (DB-62).
-async fn lacks_write_ahead_log(config: &Config) -> anyhow::Result<bool> {
-    let location = store::configured(config)?;
-    // Logging is off and a failure is ignored, because the next open repeats any warning or error.
-    let Ok(database) = with_default(NoSubscriber::new(), || store::open_whole(config, location)) else {
-        return Ok(false);
-    };
-
-    let lacks_log = ensure_log_present(&database).is_err();
-    let damage = if lacks_log {
-        find_damage(&database).await
-    } else {
-        Ok(None)
-    };
-    database.close().await;
-
-    if let Some(problem) = damage? {
-        bail!(
-            "{} is damaged without its write-ahead log ({problem}), and was not changed: copy the store again \
-             with `esker backup`, or put the log back",
-            database.path().display()
-        );
-    }
-    Ok(lacks_log)
-}
-
 /// Replaces the configured SQLite file with the backup, whose file is at `path`.
 async fn replace(
     config: &Config,
@@ -426,8 +244,7 @@ async fn replace(
     let options = options::database_at(config, backup, Purpose::Administration)?;
     let mut report = restorer.replace(path, &options).await?;
 
-    // If root runs the command, the new files must go to the relay's user. `note_owner` records the store's owner,
-    // `restore_owners` gives the database files to that user, and `give_media` does so for the uploaded files.
+    // If root runs the command, the new files must go to the relay's user.
     store::note_owner(&store::configured(config)?, None);
     store::restore_owners();
     if let Some(folder) = config.media_folder().filter(|_| !mode.is_dry_run) {
@@ -455,13 +272,12 @@ fn restorer(config: &Config, mode: RestoreMode) -> Result<Restorer, Usage> {
 
     Ok(Restorer {
         mode,
-        database,
-        events: options::events(config, Purpose::Administration),
-        rows: options::rows(config, Purpose::Administration),
+        database_options: database,
+        event_options: options::events(config, Purpose::Administration),
+        sqlite_settings: options::rows(config, Purpose::Administration),
         setup: policies::setup(config),
-        media: config
-            .media_folder()
-            .map(|folder| (folder, store::user_of(&file))),
+        media_folder: config.media_folder(),
+        media_owner: store::user_of(&file),
         file: file.canonicalize().unwrap_or(file),
     })
 }

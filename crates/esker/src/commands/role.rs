@@ -1,8 +1,7 @@
 //! `esker role`: the roles of operators, and who has them.
 //!
-//! Each edit is stored as a numbered `Change` of the relay's settings, where a value of `None` removes the entry. A
-//! *right* is a role or a method of the management API (NIP-86). Its entry is the holder and the right, separated by a
-//! space.
+//! A *right* is a role or a method of the management API (NIP-86). The entry of its [`Change`] is
+//! the holder and the right, separated by a space.
 
 use esker_relay::internal::{Change, Subject, Value};
 use serde_json::json;
@@ -70,7 +69,6 @@ impl Right {
     }
 }
 
-/// Runs the command.
 pub(crate) async fn run(context: Context, args: RoleArgs) -> anyhow::Result<Exit> {
     let change = match args.command {
         Command::List => {
@@ -80,8 +78,10 @@ pub(crate) async fn run(context: Context, args: RoleArgs) -> anyhow::Result<Exit
             Change::new(Subject::Role, role, Some(Value::Text(description)))
         }
         Command::Delete { role } => Change::new(Subject::Role, role, None),
-        // The string is the reason for the grant, which this command leaves empty.
-        Command::Grant(right) => right.change(Some(Value::Allowed(String::new()))),
+        Command::Grant(right) => {
+            let reason = String::new();
+            right.change(Some(Value::Allowed(reason)))
+        }
         Command::Revoke(right) => right.change(None),
     };
 

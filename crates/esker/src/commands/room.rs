@@ -4,9 +4,6 @@
 //! deleted in a client is only hidden: it can be brought back for some days, and keeps its place until an operator
 //! frees it. The id of a deleted room is never reused. To *adopt* an id is to make a room for the stored events that
 //! name it.
-//!
-//! The functions work through `Settings`, which has the administration API of the open store (`relay`) and the
-//! `--json` flag. They only check arguments and print results.
 
 mod members;
 mod move_in;
@@ -135,7 +132,6 @@ struct Adopt {
     relay_key: Option<PublicKey>,
 }
 
-/// Runs the command.
 pub(crate) async fn run(context: Context, args: RoomArgs) -> anyhow::Result<Exit> {
     if let Command::MoveIn(args) = &args.command {
         return move_in::run(&context, args).await;
@@ -160,8 +156,6 @@ pub(crate) async fn run(context: Context, args: RoomArgs) -> anyhow::Result<Exit
         Command::MoveIn(_) => Ok(()),
     };
 
-    // `Inspect` is for commands that only read. If the store is an app's job database, which has no tables for events,
-    // `run_on_community` runs the command on an empty relay in memory. Unlike `run`, it thus adds no tables.
     let access = match args.command {
         Command::List { orphaned: false, .. }
         | Command::Members { .. }
@@ -173,7 +167,7 @@ pub(crate) async fn run(context: Context, args: RoomArgs) -> anyhow::Result<Exit
         }
         _ => Access::Change,
     };
-    Box::pin(administration::run_on_community(&context, access, work)).await
+    Box::pin(administration::run_on_existing_community(&context, access, work)).await
 }
 
 async fn list(settings: &Settings, deleted: bool) -> anyhow::Result<()> {
@@ -186,7 +180,6 @@ async fn list(settings: &Settings, deleted: bool) -> anyhow::Result<()> {
     settings.print_list(&rooms, to_json, describe, &if_empty)
 }
 
-/// Lists the room ids that stored events name but no room has, each with its number of events.
 async fn list_orphaned(settings: &Settings) -> anyhow::Result<()> {
     let rooms = settings.relay.orphaned_rooms().await?;
     let to_json = |(id, count): &(String, u64)| json!({ "id": id, "events": count });
@@ -296,7 +289,6 @@ async fn adopt(settings: &Settings, args: &Adopt) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints a note if some members of a room are not allowed to use the relay.
 fn note_outsiders(settings: &Settings, room: &ListedRoom) {
     if room.outsiders > 0 && !settings.json {
         eprintln!(

@@ -36,10 +36,9 @@ enum Secret {
     Key,
 }
 
-/// Runs the command. It ignores Ctrl-C, because it takes only moments.
+/// Ignores Ctrl-C, because it takes only moments.
 pub(crate) async fn run(context: Context, Rotate { secret }: Rotate) -> anyhow::Result<Exit> {
     let config = &context.config;
-    // Each arm returns its result twice: as text, and as JSON for `--json`.
     let (text, figures) = match secret {
         Secret::Sessions => {
             let store = store::open(config, Purpose::Coordination, Access::Change).await?;

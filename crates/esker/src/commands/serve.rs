@@ -1,14 +1,12 @@
 //! `esker serve`: runs the relay until Ctrl-C or SIGTERM.
 //!
-//! One process can serve several relays on one port: the *main* relay, and one for each `[[host]]` in its configuration.
-//! The port, the proxies and the log always come from the main configuration.
+//! The port, the proxies and the log always come from the main relay's configuration.
 //!
-//! The start does everything that can refuse the configuration before it opens a store, so that a refused start
-//! creates none (RELAY-80).
+//! The start does everything that can refuse the configuration before it opens a store, so that a
+//! refused start creates none (RELAY-80).
 //!
-//! A *mark* is a name in Linux's abstract socket namespace, which exists until its value is dropped. Other processes
-//! read a port's mark to learn that they may share the port (`port.rs`), and a relay's mark to learn whether that
-//! relay is private (`peers.rs`).
+//! Other processes read a port's [`PortMark`](system::PortMark) to learn that they may share the
+//! port (`port.rs`), and a relay's mark to learn whether that relay is private (`peers.rs`).
 
 mod effective;
 pub(crate) mod hooks;
@@ -28,7 +26,7 @@ use serde_json::json;
 use self::tls::Tls;
 use crate::{
     backup,
-    config::Config,
+    config::{Config, KeyFlag},
     context::Context,
     exit::{Exit, Usage},
     free_space::FreeSpace,
@@ -66,19 +64,23 @@ pub(crate) struct Serve {
 }
 
 impl Serve {
-    /// The flags that set configuration keys: flag, key, value.
-    pub(crate) fn flags(&self) -> impl Iterator<Item = (String, &'static str, String)> {
+    pub(crate) fn flags(&self) -> impl Iterator<Item = KeyFlag> {
         [
             ("--listen", "listen", &self.listen),
             ("--url", "relay.url", &self.url),
             ("--name", "relay.name", &self.name),
         ]
         .into_iter()
-        .filter_map(|(flag, key, value)| Some((flag.to_owned(), key, value.clone()?)))
+        .filter_map(|(flag, key, value)| {
+            Some(KeyFlag {
+                flag: flag.to_owned(),
+                key,
+                value: value.clone()?,
+            })
+        })
     }
 }
 
-/// The interval at which the allocator is made to return free memory to the system.
 const RETURN_MEMORY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The size of the allocation that `return_memory` makes and frees. Above 512 KiB, mimalloc keeps a block apart from
@@ -86,12 +88,10 @@ const RETURN_MEMORY_INTERVAL: Duration = Duration::from_secs(1);
 /// block, so it takes no memory.
 const LARGE_BLOCK: usize = 600 << 10;
 
-/// Runs the command.
 pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let config = &context.config;
     let mut interrupt = context.interrupt.clone();
-    // Reports a slow start to the log and to systemd, until `finish`.
-    let start = StartReporter::begin(interrupt.clone())?;
+    let start_reporter = StartReporter::begin(interrupt.clone())?;
     system::raise_file_limit();
 
     // A key file that cannot be read must leave no store behind, so the builders come first.
@@ -100,8 +100,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let main_builder = builder_with_features(config, config)?;
     let host_builders = hosts.iter().map(|(host, _)| builder_with_features(host, config));
     let host_builders = host_builders.collect::<Result<Vec<_>, _>>()?;
-    // Makes this relay's mark, and fails if a private relay and an unconfigured one would share the address.
-    let claim = peers::claim(config, listen)?;
+    let relay_mark = peers::claim(config, listen)?;
 
     // The port comes before the store too. While the database is unavailable, the port is closed between attempts, so
     // that clients go to another node.
@@ -135,9 +134,8 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
         server.local_addr(),
     )?;
     // `on_hangup` holds a mark of its own, so other processes still see this relay.
-    drop(claim);
+    drop(relay_mark);
 
-    // Open the store of each `[[host]]`, and add its relay to the same server.
     let mut stores = vec![store];
     for ((host, sources), builder) in hosts.into_iter().zip(host_builders) {
         let open = async || store::open(&host, Purpose::Serving, Access::Create).await;
@@ -168,9 +166,8 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let text = format!("listening on {url}");
     output::result(context.json, json!({ "listening": url }), text)?;
     return_memory()?;
-    start.finish();
+    start_reporter.finish();
 
-    // Serve until a signal comes, or the files of a store are lost.
     let mut lost = None;
     server
         .run(async {
@@ -193,7 +190,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     }
 }
 
-/// Gives a builder the settings of a relay whose store is open. `main` is the configuration of the main relay.
+/// Gives a builder the settings of a relay whose store is open.
 fn configure(builder: Builder, config: &Config, limits: Limits, main: &Config, store: &OpenStore) -> Builder {
     service::step("starting the relay");
     let fixed = esker_relay::Config {
@@ -204,14 +201,13 @@ fn configure(builder: Builder, config: &Config, limits: Limits, main: &Config, s
     };
     let builder = policies::add_rules(builder, fixed, config);
     let mut builder = backup::setup::add(policies::add(builder, config), config, store.database());
-    // A probe is a check in the relay's health report.
     if let Ok(location) = store::configured(config) {
         let space = FreeSpace::of(config, &location);
         builder = builder.probe(move || space.check());
     }
 
     builder
-        // The list of values that the console shows. At the start, the first and the latest configuration are the same.
+        // At the start, the first and the latest configuration are the same.
         .rules(|rules| rules.configured = effective::values(config, config))
         .indexes(config.indexes())
         .smallest_messages(config.relay.compression == "smallest")
@@ -237,16 +233,16 @@ fn proxies(config: &Config) -> Proxies {
 /// The configured limits, with `connections` lowered to what the limit of open files allows.
 fn limits(config: &Config) -> Limits {
     let mut limits = config.limits.clone();
-    let room = u32::try_from(system::room_for_connections())
+    let possible_connections = u32::try_from(system::room_for_connections())
         .unwrap_or(u32::MAX)
         .max(1);
-    if room < limits.connections {
+    if possible_connections < limits.connections {
         tracing::warn!(
-            "the open file limit allows only {room} connections, not {} (limits.connections); raise it with \
+            "the open file limit allows only {possible_connections} connections, not {} (limits.connections); raise it with \
              `ulimit -n`, or with LimitNOFILE= in a systemd unit",
             limits.connections
         );
-        limits.connections = room;
+        limits.connections = possible_connections;
     }
     limits
 }

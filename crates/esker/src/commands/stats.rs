@@ -1,7 +1,6 @@
 //! `esker stats`: the number and size of the stored events.
 //!
-//! Events in the *quarantine* are counted separately. A ban or a bulk removal has hidden them, and they can still be
-//! restored.
+//! Events in the quarantine are counted separately.
 
 mod jobs;
 
@@ -18,12 +17,10 @@ use crate::{
     table,
 };
 
-/// Runs the command.
 pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
     let stats = store.events().stats().await?;
-    // An app's job database has no events, so the command shows its queues instead.
-    if store.is_jobs_only {
+    if store.is_job_database {
         let printed = jobs::print(&store, stats, context.json).await;
         store.close().await;
         return printed.map(|()| Exit::Done);

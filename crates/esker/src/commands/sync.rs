@@ -1,9 +1,8 @@
 //! `esker sync`: finds out which events only one of two relays has, and transfers them.
 //!
-//! `esker_events_sync` does the transfer. This file opens the store and the connection, applies the privacy rules of
-//! `rules.rs`, and chooses the exit code. A *room* is a NIP-29 group. An event is *declined* if this side's own rules
-//! keep it from being stored or sent. A reply is *held* (stored, but hidden) while its parent is missing and may
-//! belong to a private room.
+//! `esker_events_sync` does the transfer. This file opens the store and the connection, applies the
+//! privacy rules of `rules.rs`, and chooses the exit code. An event is *declined* if this side's
+//! own rules keep it from being stored or sent.
 
 mod history;
 mod report;
@@ -23,7 +22,7 @@ use crate::{
     key_file, outbound,
     store::{self, Access, Purpose},
 };
-use report::Report;
+use report::{Ending, Report};
 use rules::SyncRules;
 
 /// Arguments of `sync`.
@@ -118,7 +117,6 @@ pub(super) fn check_url(url: &str) -> Result<(), Usage> {
     }
 }
 
-/// Runs the command.
 pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
     args.url.as_deref().map(check_url).transpose()?;
     match &args.url {
@@ -139,7 +137,6 @@ async fn with_relay(context: Context, args: &Sync, url: &str) -> anyhow::Result<
         return Ok(Exit::Interrupted);
     };
 
-    // A download creates a missing store, and says so (`Announce`). A run that only reads needs an existing store.
     let access = if only_reads {
         Access::Read
     } else {
@@ -154,9 +151,6 @@ async fn with_relay(context: Context, args: &Sync, url: &str) -> anyhow::Result<
     let (store, rules) = SyncRules::open(&context.config, store, args, filters).await?;
 
     let report = Report::new(context.json);
-    // `rules.events` is the store without the events that the other relay may not see. `connecting_with` says how to
-    // reconnect, `screening` may decline each download and upload, `without` leaves out the private kinds unless a
-    // filter names kinds, and `telling` receives the progress.
     let mut sync = Synchronisation::new(connection, rules.events, args.direction.into())
         .connecting_with(connect)
         .screening(rules.down, rules.up)
@@ -168,7 +162,6 @@ async fn with_relay(context: Context, args: &Sync, url: &str) -> anyhow::Result<
         sync = sync.only_compare();
     }
     if !only_reads {
-        // Save the progress in the store, so that the next run continues an interrupted download.
         sync = sync.resumable();
     }
     if !args.keep_withdrawn {
@@ -185,19 +178,23 @@ async fn with_relay(context: Context, args: &Sync, url: &str) -> anyhow::Result<
         .await;
     // Received events are stored even after an error or an interrupt.
     let stored = sync.finish().await;
-    // `done` is `Ok(Some(()))` after a complete run, and `Ok(None)` after an interrupt.
-    let interrupted = matches!(done, Ok(None));
-    let mut held = Ok(None);
+    let ending = match done {
+        Ok(Some(())) => Ending::Finished,
+        Ok(None) => Ending::Interrupted,
+        Err(_) => Ending::Failed,
+    };
+    let interrupted = ending == Ending::Interrupted;
+    let mut held_replies_note = Ok(None);
     if !only_reads && !interrupted {
-        // The download may have brought the parents of held replies. The result is a note about the replies that stay
-        // held.
-        held = replies::settle(&**store.events()).await;
+        // The download may have brought the parents of held replies.
+        held_replies_note = replies::settle(&**store.events()).await;
     }
     store.close().await;
 
-    // Errors are returned only after the report, so that a failed run still shows what it transferred.
+    // Errors are returned only after the report, so that a failed sync still shows what it
+    // transferred.
     let status = sync.status();
-    report.finish(status, args.dry_run, interrupted, matches!(done, Ok(Some(()))))?;
+    report.finish(status, args.dry_run, ending)?;
     if !args.auth && args.key_file.is_none() && status.needs_key && !status.is_up_to_date() {
         eprintln!("to authenticate, add --auth for this relay's own key, or --key-file FILE for another");
     }
@@ -205,7 +202,7 @@ async fn with_relay(context: Context, args: &Sync, url: &str) -> anyhow::Result<
 
     done?;
     stored?;
-    if let Some(note) = held? {
+    if let Some(note) = held_replies_note? {
         eprintln!("{note}");
     }
     Ok(match interrupted {
@@ -237,7 +234,6 @@ fn explain_declined(status: &Status) {
 /// The key of the relay that serves the store. It is created if the relay has never run.
 async fn relay_keys(context: &Context, access: Access) -> anyhow::Result<Keys> {
     let store = store::open(&context.config, Purpose::Administration, access).await?;
-    // `secret` returns the stored value, and stores the new one only if there is none.
     let secret = store.coordination()?.secret(RELAY_KEY, new_secret()).await;
     store.close().await;
     secret?

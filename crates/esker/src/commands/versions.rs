@@ -35,7 +35,6 @@ pub(crate) struct Versions {
     show: Option<EventId>,
 }
 
-/// Runs the command.
 pub(crate) async fn run(context: Context, args: Versions) -> anyhow::Result<Exit> {
     let info = context.config.info();
     let author = args.author.or_else(|| PublicKey::from_hex(&info.pubkey));

@@ -16,7 +16,6 @@ fn require(is_valid: bool, reason: &str) -> Result<(), String> {
     if is_valid { Ok(()) } else { Err(reason.into()) }
 }
 
-/// Accepts every text.
 #[expect(clippy::unnecessary_wraps, reason = "all checks have one signature")]
 pub(super) fn any(_value: &str) -> Result<(), String> {
     Ok(())
@@ -49,8 +48,8 @@ pub(super) fn postgres_urls(value: &str) -> Result<(), String> {
 /// Accepts a proxy's URL, `none`, or an empty text.
 pub(super) fn outbound_proxy(value: &str) -> Result<(), String> {
     if !matches!(value, "" | "none") {
-        // The second argument lists the hosts that bypass the proxy, which another key sets.
-        Connector::with_proxy(value, "")?;
+        let exceptions = "";
+        Connector::with_proxy(value, exceptions)?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Finds values that are valid alone, but contradict each other.
 //!
-//! `Config` has each value twice: as a typed field, and by its key's name in `values`, together with its origin. The
-//! checks test the fields, and quote from `values`. A key is *chosen* if the user sets it.
+//! The checks test the typed fields of [`Config`], and quote from its [`Values`], which have the
+//! origins.
 
 use std::net::SocketAddr;
 
@@ -55,11 +55,11 @@ impl Config {
             }
         }
 
-        if is_covered(&self.policy.allowed_kinds, self.policy.denied_kinds.clone()) {
+        if are_all_denied(&self.policy.allowed_kinds, self.policy.denied_kinds.clone()) {
             let lists = ["policy.allowed_kinds", "policy.denied_kinds"];
             refuse(values, lists, "every allowed kind is denied");
         }
-        if is_covered(&self.policy.allowed_authors, self.policy.denied_authors.clone()) {
+        if are_all_denied(&self.policy.allowed_authors, self.policy.denied_authors.clone()) {
             let lists = ["policy.allowed_authors", "policy.denied_authors"];
             refuse(values, lists, "every allowed author is denied");
         }
@@ -111,8 +111,7 @@ impl Config {
     fn check_tls(&self, mut refuse: impl FnMut([&str; 2], &str)) {
         let tls = &self.tls;
         let url = self.public_url();
-        // The key that turns TLS on, for the error messages.
-        let source = if tls.acme {
+        let tls_switch_key = if tls.acme {
             "tls.acme"
         } else {
             "tls.certificate_file"
@@ -120,16 +119,19 @@ impl Config {
 
         if tls.acme && tls.certificate_file.is_some() {
             refuse(
-                [source, "tls.certificate_file"],
+                [tls_switch_key, "tls.certificate_file"],
                 "the certificate comes either from an authority or from a file",
             );
         } else if tls.certificate_file.is_some() != tls.key_file.is_some() {
             refuse(["tls.certificate_file", "tls.key_file"], "each needs the other");
         } else if tls.is_on() && !url.as_ref().is_some_and(|url| url.is_encrypted) {
-            refuse([source, "relay.url"], "TLS needs a URL that starts with `wss://`");
-        } else if tls.acme && url.as_ref().is_some_and(|url| !url.can_be_ordered()) {
             refuse(
-                [source, "relay.url"],
+                [tls_switch_key, "relay.url"],
+                "TLS needs a URL that starts with `wss://`",
+            );
+        } else if tls.acme && url.as_ref().is_some_and(|url| !url.allows_acme()) {
+            refuse(
+                [tls_switch_key, "relay.url"],
                 "the authority needs a host name, not an address",
             );
         } else if !tls.is_on() && tls.listen.is_some() {
@@ -206,8 +208,8 @@ impl Config {
     }
 }
 
-/// Returns `true` if there are allowed values, and all of them are denied.
-pub(super) fn is_covered<T: Ord>(allowed: &[T], mut denied: Vec<T>) -> bool {
+/// Returns `false` if there are no allowed values.
+pub(super) fn are_all_denied<T: Ord>(allowed: &[T], mut denied: Vec<T>) -> bool {
     denied.sort_unstable();
     !allowed.is_empty() && allowed.iter().all(|value| denied.binary_search(value).is_ok())
 }

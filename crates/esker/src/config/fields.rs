@@ -1,7 +1,6 @@
 //! Converts the values of configuration keys to the types of their fields, for `#[serde(deserialize_with)]`.
 //!
-//! A list arrives here as one text with separators. Each key has a *check*, a function in `checks` that
-//! validates its text, and that check has already accepted the value.
+//! A list arrives here as one text with separators. The key's check has already accepted it.
 
 use esker_nostr::PublicKey;
 use serde::{Deserialize, Deserializer, de::Error as _};

@@ -3,9 +3,6 @@
 //! A *section*, such as `[relay]`, occurs once, and its keys are named `relay.url` and so on. A *repeated table*,
 //! such as `[[mirror]]`, may occur several times, and each occurrence gets `Values` of its own. An error is added to
 //! `Problems` and reading continues, so that the user sees all errors at once.
-//!
-//! `Values` has the known keys, and a setting for each that begins as the key's default. An `Origin` is the place that
-//! a value comes from, such as a line of the file.
 
 use std::path::Path;
 
@@ -119,7 +116,7 @@ impl TomlReader<'_> {
                     self.values
                         .set_read(name, key.read_toml(other), origin, self.problems);
                 }
-                None => self.problems.unknown(self.values.keys, &origin, name),
+                None => self.problems.add_unknown_key(self.values.keys, &origin, name),
             },
         }
     }

@@ -1,7 +1,4 @@
 //! The configuration as text: the effective values with their origins, and the reference of all keys.
-//!
-//! `Values` holds a `Setting` for each key: its value, and its origin (a file, a variable, a flag or the default). A
-//! key is *chosen* if the user sets it. A repeated table, such as `[[hook]]`, has `Values` of its own.
 
 use std::fmt::Write as _;
 
@@ -12,6 +9,16 @@ use super::{
     keys::{KEYS, Key, TABLES, Table},
     values::{Setting, Values},
 };
+
+/// A row of [`Config::listed`].
+pub(crate) struct ListedKey {
+    /// Such as `relay.url` or `hook[1].url`.
+    pub(crate) key: String,
+    /// In the syntax of TOML.
+    pub(crate) value: String,
+    /// `None` for the default.
+    pub(crate) origin: Option<String>,
+}
 
 impl Config {
     /// The configuration as TOML, with the origin of each value in a comment. It is a valid configuration file.
@@ -34,16 +41,12 @@ impl Config {
         self.values.json_of(is_chosen)
     }
 
-    /// A row for each key: its name, its value in TOML, and its origin unless it has its default.
-    ///
-    /// Of a repeated table, only the keys that are set have rows, with names such as `hook[1].url`.
-    pub(crate) fn listed(&self) -> Vec<(String, String, Option<String>)> {
-        let row = |name: String, setting: &Setting| {
-            (
-                name,
-                setting.value.to_string(),
-                is_chosen(setting).then(|| setting.origin.to_string()),
-            )
+    /// A row for each key. Of a repeated table, only the keys that are set have rows.
+    pub(crate) fn listed(&self) -> Vec<ListedKey> {
+        let row = |key: String, setting: &Setting| ListedKey {
+            key,
+            value: setting.value.to_string(),
+            origin: is_chosen(setting).then(|| setting.origin.to_string()),
         };
 
         let mut rows: Vec<_> = self

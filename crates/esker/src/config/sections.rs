@@ -32,6 +32,7 @@ pub(crate) use super::keys::{
 ///
 /// - A key's name is the prefix and the field's name.
 /// - After `=` comes a constructor of `keys/key.rs`, with the default and the accepted values.
+/// - `.reloaded()` marks a key that SIGHUP applies without a restart.
 /// - `rules: Rules` is optional. It names the options of a library, from which keys can take their defaults.
 /// - `=> option` is optional too. It makes `apply_to` copy the key's value to that option.
 macro_rules! section {

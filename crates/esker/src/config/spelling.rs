@@ -1,9 +1,8 @@
 //! Reads the ways in which a value can be written: sizes and durations with units, numbers and booleans as text, and
 //! lists and filters as TOML arrays and tables.
 //!
-//! A `Key` is the declaration of one configuration key, and its `Kind` says which values it accepts. Lists and tables
-//! are both kept as text: a list with commas between its entries, and a table as JSON. `Values::set` then validates
-//! the result.
+//! Lists and tables are both kept as text: a list with commas between its entries, and a table as
+//! JSON. `Values::set` then validates the result.
 
 use std::time::Duration;
 
@@ -95,9 +94,8 @@ impl Key {
             .unit()
             .filter(|_| !text.contains(',') && text.ends_with(char::is_alphabetic))?;
 
-        // `amount` and `unit` are both in bytes or both in nanoseconds. Unless `rounds` is set, `amount` must be a
-        // multiple of `unit`.
-        let (amount, unit, rounds) = match unit {
+        // `amount` and `unit` are both in bytes or both in nanoseconds.
+        let (amount, unit, may_round_up) = match unit {
             Unit::Bytes(unit) => (
                 parse_size::Config::new()
                     .with_binary()
@@ -115,7 +113,7 @@ impl Key {
             }
         };
 
-        if !rounds && amount % unit != 0 {
+        if !may_round_up && amount % unit != 0 {
             return Some(Err(format!(
                 "cannot be `{text}`: that is not a whole number of {name}"
             )));

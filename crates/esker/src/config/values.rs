@@ -1,15 +1,13 @@
-//! The configuration's values by the names of their keys, for the code that reads, compares and prints them. A `Key`
-//! describes one option, with its name, type and default, and `KEYS` lists them all.
+//! The configuration's values by the names of their keys, for the code that reads, compares and
+//! prints them.
 //!
-//! `Values` starts with the defaults. The file, the variables and the flags then set keys in it, and `Config` is
-//! built from the result. A refused value adds an error to `Problems`, and leaves the earlier value in place. The
-//! getters panic on an unknown name or a wrong type, because their callers name keys in the code.
+//! [`Values`] starts with the defaults. The file, the variables and the flags then set keys in it,
+//! and `Config` is built from the result. A refused value adds an error to [`Problems`], and leaves
+//! the earlier value in place. The getters panic on an unknown name or a wrong type, because their
+//! callers name keys in the code.
 
-use esker_jobs::{FENCE_VARIABLE, JOB_VARIABLES};
 use esker_nostr::PublicKey;
 use serde_json::json;
-
-use esker_protocol::WORKER;
 
 use super::{
     Origin, Problems, Value, checks,
@@ -52,8 +50,7 @@ impl Values {
         }
     }
 
-    /// Sets the defaults that depend on other keys.
-    pub(super) fn complete(&mut self) {
+    pub(super) fn set_dependent_defaults(&mut self) {
         // A plugin may look at a client's key without asking for one (RELAY-207).
         let plugins = ["policy.plugin", "policy.read_plugin"];
         let has_plugin = plugins.iter().any(|key| !self.text(key).is_empty());
@@ -112,7 +109,6 @@ impl Values {
             .collect()
     }
 
-    /// The value of a text key.
     pub(super) fn text(&self, name: &str) -> &str {
         match &self.setting(name).value {
             Value::Text(text) => text,
@@ -120,7 +116,6 @@ impl Values {
         }
     }
 
-    /// The value of a number key.
     pub(super) fn integer(&self, name: &str) -> u64 {
         match self.setting(name).value {
             Value::Integer(number) => {
@@ -130,17 +125,14 @@ impl Values {
         }
     }
 
-    /// The value of a text key that lists authors, as their public keys.
     pub(super) fn authors(&self, name: &str) -> Vec<PublicKey> {
         checks::parse_authors(self.text(name)).expect("the check of the key has accepted them")
     }
 
-    /// The value of a text key that lists event kinds, as numbers.
     pub(super) fn kinds(&self, name: &str) -> Vec<u16> {
         checks::parse_kinds(self.text(name)).expect("the check of the key has accepted them")
     }
 
-    /// Returns `true` if the user sets the key.
     pub(super) fn is_chosen(&self, name: &str) -> bool {
         self.setting(name).origin.is_chosen()
     }
@@ -159,61 +151,10 @@ impl Values {
         &self.settings[index]
     }
 
-    /// Sets keys from the `ESKER_*` variables, except for those that Esker itself passes to child processes.
-    pub(super) fn read_variables(
-        &mut self,
-        variables: impl Iterator<Item = (String, std::ffi::OsString)>,
-        problems: &mut Problems,
-    ) {
-        let ours = variables.filter(|(name, _)| {
-            name.starts_with("ESKER_")
-                && name != FENCE_VARIABLE
-                && name != WORKER
-                && !JOB_VARIABLES.contains(&name.as_str())
-        });
-
-        for (name, value) in ours {
-            let Some(key) = KEYS.iter().find(|key| key.variable() == name) else {
-                // Most unknown variables are not errors: container platforms set some for a service named `esker`, such as
-                // `ESKER_SERVICE_HOST`.
-                if let Some(meant) = misspelt_guard(&name) {
-                    let problem =
-                        format!("{name} does not match any configuration key; did you mean {meant}?");
-                    problems.0.push(problem);
-                } else if name.contains("_CACHE_") {
-                    eprintln!(
-                        "warning: {name} does not match any configuration key; ESKER_MEMORY_MIB sizes all caches"
-                    );
-                } else if let Some(near) = nearest(&name, KEYS.iter().map(Key::variable)) {
-                    eprintln!("warning: {name} does not match any configuration key; did you mean {near}?");
-                }
-                continue;
-            };
-            let is_guard = GUARDS.iter().any(|guard| key.name.starts_with(guard));
-            match value.to_str() {
-                // This is what a script's unset variable looks like, so it must lift no limit.
-                Some("")
-                    if is_guard
-                        && key.name != "policy.allowed_authors"
-                        && self.setting(key.name).value != Value::Text(String::new()) =>
-                {
-                    let key = key.name;
-                    problems.0.push(format!(
-                        "{name} is empty; remove it, or pass `--set {key}=` to empty that key"
-                    ));
-                }
-                // A chosen value would lift the limit that the store has recorded.
-                Some("") if key.name.starts_with("policy.read_") => {}
-                Some(value) => self.set_text(key.name, value, Origin::Variable(name), problems),
-                None => problems.0.push(format!("{name}: the value is not UTF-8")),
-            }
-        }
-    }
-
     /// Sets a key from the text of a flag or a variable.
     pub(super) fn set_text(&mut self, name: &str, text: &str, origin: Origin, problems: &mut Problems) {
         let Some((_, key)) = self.find(name) else {
-            problems.unknown(self.keys, &origin, name);
+            problems.add_unknown_key(self.keys, &origin, name);
             return;
         };
         self.set_read(name, key.read_text(text), origin, problems);
@@ -236,7 +177,7 @@ impl Values {
     /// Sets a key if it accepts the value.
     pub(super) fn set(&mut self, name: &str, value: Value, origin: Origin, problems: &mut Problems) {
         let Some((index, key)) = self.find(name) else {
-            problems.unknown(self.keys, &origin, name);
+            problems.add_unknown_key(self.keys, &origin, name);
             return;
         };
 
@@ -281,29 +222,4 @@ impl Setting {
             origin: Origin::Default,
         }
     }
-}
-
-/// The beginnings of the keys that can limit who reads, who writes, or who learns the machine's address.
-const GUARDS: [&str; 7] = [
-    "policy.",
-    "personal.",
-    "rooms.",
-    "members.",
-    "events.private_",
-    "media.by_link",
-    "outbound.proxy",
-];
-
-/// The variable of a key in [`GUARDS`] that an unknown one nearly matches, or matches without `POLICY_` (RELAY-228).
-fn misspelt_guard(name: &str) -> Option<String> {
-    let guards = KEYS
-        .iter()
-        .filter(|key| GUARDS.iter().any(|guard| key.name.starts_with(guard)));
-    let distances = guards.map(|key| {
-        let is_bare = key.variable().replacen("POLICY_", "", 1) == name;
-        let distance = strsim::damerau_levenshtein(&name.to_uppercase(), &key.variable());
-        (if is_bare { 0 } else { distance }, key.variable())
-    });
-    let (distance, variable) = distances.min()?;
-    (distance <= 2).then_some(variable)
 }

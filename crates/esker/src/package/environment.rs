@@ -24,8 +24,7 @@ pub(super) fn parse(mut text: &str) -> BTreeMap<String, String> {
 /// Reads a value and the end of its line.
 fn value(letters: &mut Chars<'_>) -> String {
     let mut value = String::new();
-    // The length without trailing blanks.
-    let mut length = 0;
+    let mut trimmed_length = 0;
     // Quotes count only at the start of a value. After any other character, they are ordinary ones.
     let mut is_unquoted = false;
 
@@ -33,7 +32,7 @@ fn value(letters: &mut Chars<'_>) -> String {
         match letter {
             '\n' | '\r' => break,
             ' ' | '\t' => {
-                // A blank counts only inside an unquoted value, and `length` grows only if more text follows.
+                // A blank counts only inside an unquoted value, and only if more text follows.
                 value.extend(is_unquoted.then_some(letter));
                 continue;
             }
@@ -48,9 +47,9 @@ fn value(letters: &mut Chars<'_>) -> String {
                 value.push(letter);
             }
         }
-        length = value.len();
+        trimmed_length = value.len();
     }
-    value.truncate(length);
+    value.truncate(trimmed_length);
     value
 }
 

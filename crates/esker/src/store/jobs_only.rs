@@ -3,9 +3,9 @@
 //! An application can use Esker for its jobs alone. If a relay's command opened that database as usual, it would
 //! create the tables of events there. So commands get an empty event store in memory instead.
 //!
-//! *Coordination* is the component with queues, streams, locks and schedules. A store records the version of each
-//! component's tables, under the names `coord` and `events`, and 0 means none. That record may be damaged, so a store
-//! counts as a job database only if the tables of events are absent too.
+//! A store records the version of each component's tables, under the names `coord` and `events`,
+//! and 0 means none. That record may be damaged, so a store counts as a job database only if the
+//! tables of events are absent too.
 
 use std::{
     sync::{Arc, Once},
@@ -23,7 +23,6 @@ use tracing::subscriber::{NoSubscriber, with_default};
 use super::{Access, OpenStore, Purpose, open_engine, open_whole, options};
 use crate::{config::Config, exit::Usage};
 
-/// A job database that was found.
 pub(crate) struct JobDatabase {
     /// True if opening its tables would upgrade them, which may lock out the app's workers.
     is_outdated: bool,
@@ -48,8 +47,7 @@ impl JobDatabase {
 
     /// Looks at the tables of a SQLite file, without changing them.
     async fn find_in_file(config: &Config, location: &Location) -> Option<Self> {
-        // Logging is off, because the ordinary open logs the same warnings. `open_whole` opens the file as it is,
-        // without checking or upgrading its tables.
+        // Logging is off, because the ordinary open logs the same warnings.
         let database = with_default(NoSubscriber::new(), || open_whole(config, location.clone())).ok()?;
         let versions = read_and_close(database, |connection| {
             let versions = read_versions(connection)?;
@@ -75,7 +73,6 @@ impl JobDatabase {
         let versions = migrator.versions().await?;
 
         // A relay whose version is missing must not look empty.
-        // `has_unrecorded` runs a schema's `unrecorded` query, which finds tables that have no recorded version.
         let events = esker_db_postgres::Schema {
             unrecorded: Some(HAS_EVENTS),
             ..esker_events_postgres::SCHEMA
@@ -86,7 +83,6 @@ impl JobDatabase {
         Ok(is_found.then(|| Self::new(&versions, schema.upgrades)))
     }
 
-    /// Compares the stored version of coordination's tables with `upgrades`, the migrations that this release has.
     fn new(versions: &Versions, upgrades: &[&str]) -> Self {
         Self {
             is_outdated: matches!(versions.need("coord", upgrades), Need::Upgrade(_)),
@@ -116,7 +112,7 @@ impl JobDatabase {
         }
 
         store.events = Some(Arc::new(MemoryStore::open(options::events(config, purpose))));
-        store.is_jobs_only = true;
+        store.is_job_database = true;
         Ok(store)
     }
 }
@@ -169,8 +165,13 @@ pub(crate) async fn check(store: &OpenStore, report: Reporter<'_>) -> anyhow::Re
     };
 
     for problem in database.read(Duration::MAX, check).await? {
-        // `false`: the problem is not repaired.
-        found(report, Part::File, format!("{problem}; restore a backup"), false);
+        let is_repaired = false;
+        found(
+            report,
+            Part::File,
+            format!("{problem}; restore a backup"),
+            is_repaired,
+        );
     }
     Ok(())
 }

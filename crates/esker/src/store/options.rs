@@ -1,8 +1,7 @@
 //! The options of the engines, taken from the configuration.
 //!
-//! An *engine* is an implementation of the event store: on SQLite, on PostgreSQL or in memory. The `Purpose` tells a
-//! relay that serves clients from a command, which gets no time limit and other cache sizes. `apply_to` copies the
-//! keys of a section that map directly to an option.
+//! The [`Purpose`] tells a relay that serves clients from a command, which gets no time limit and
+//! other cache sizes.
 
 use std::time::Duration;
 

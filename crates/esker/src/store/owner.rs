@@ -4,8 +4,7 @@
 //! systemd keeps the service's folder inside one that only root may enter. So each store is [noted](note) before it is
 //! opened, and [`restore_owners`] changes the owners afterwards.
 //!
-//! "The service" is the systemd service of the installed package, which runs the relay as its own user. To *give* a
-//! file is to change its owner. Only files that belong to root are ever changed.
+//! To *give* a file is to change its owner. Only files that belong to root are ever changed.
 
 use std::{
     fs, io,
@@ -36,8 +35,12 @@ struct StoreFiles {
 /// The bits of a mode that let a group or everybody read.
 const READ_BY_OTHERS: u32 = 0o044;
 
-/// The ids of a user other than root, and of a group.
-type Owner = (u32, u32);
+/// A user other than root, and a group.
+#[derive(Clone, Copy)]
+struct Owner {
+    user: u32,
+    group: u32,
+}
 
 /// Notes a store and the folder of its search index, before they are opened.
 pub(crate) fn note(location: &Location, index: Option<PathBuf>) {
@@ -103,7 +106,7 @@ fn give_backups(folder: &Path, service: Owner) {
 
 /// The user whose relay has this store, or will have it, unless that is root.
 pub(crate) fn user_of(database: &Path) -> Option<u32> {
-    Some(owner_of(database).or_else(|| service_owner(database))?.0)
+    Some(owner_of(database).or_else(|| service_owner(database))?.user)
 }
 
 /// Gives a folder of uploaded files that root has filled to the owner of the store. Returns a message if that user
@@ -111,14 +114,18 @@ pub(crate) fn user_of(database: &Path) -> Option<u32> {
 pub(crate) fn give_media(folder: &Path, database: &Path) -> Option<String> {
     let owner = owner_of(database).filter(|_| system::is_root())?;
     for path in media_paths(folder) {
-        let _reported_below = system::chown(folder_of(&path), path.file_name().unwrap_or_default(), owner);
+        let _reported_below = system::chown(
+            folder_of(&path),
+            path.file_name().unwrap_or_default(),
+            (owner.user, owner.group),
+        );
     }
     unreadable_media(folder, database)
 }
 
 /// Describes the problem if a folder has uploaded files that the owner of their store cannot read.
 pub(crate) fn unreadable_media(folder: &Path, database: &Path) -> Option<String> {
-    let (user, group) = owner_of(database)?;
+    let Owner { user, group } = owner_of(database)?;
     let mut all = media_paths(folder).filter_map(|path| Some(system::file_status(&path.metadata().ok()?)));
     all.any(|found| found.user != user && found.mode & READ_BY_OTHERS == 0)
         .then(|| {
@@ -157,11 +164,15 @@ fn is_of_index(name: &str) -> bool {
 
 /// Changes the owner of one of root's files, and warns if that fails.
 fn give(path: &Path, owner: Owner) {
-    match system::chown(folder_of(path), path.file_name().unwrap_or_default(), owner) {
+    match system::chown(
+        folder_of(path),
+        path.file_name().unwrap_or_default(),
+        (owner.user, owner.group),
+    ) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => eprintln!(
             "warning: the relay may be unable to use {} ({error}); give it to user {} with `chown`",
             path.display(),
-            owner.0
+            owner.user
         ),
         _ => {}
     }
@@ -170,5 +181,8 @@ fn give(path: &Path, owner: Owner) {
 /// The owner of a file, unless it is root or the file does not exist.
 fn owner_of(path: &Path) -> Option<Owner> {
     let found = system::file_status(&path.metadata().ok()?);
-    (found.user != 0).then_some((found.user, found.group))
+    (found.user != 0).then_some(Owner {
+        user: found.user,
+        group: found.group,
+    })
 }

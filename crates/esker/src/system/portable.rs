@@ -16,8 +16,7 @@ pub(crate) fn preload(_path: &Path, _most: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// On Linux, a *mark* tells other processes which store a relay serves on its port, so that relays of the same store
-/// can share the port. Other systems share no ports, so this type has no values.
+/// Only Linux shares ports, so this type has no values here.
 pub(crate) enum PortMark {}
 
 impl PortMark {

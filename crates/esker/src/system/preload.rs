@@ -9,9 +9,9 @@ use rustix::{
 };
 
 /// The size of one request for read-ahead. Linux may cut a longer one down to the disk's read-ahead, which is this by default.
-const REQUEST: u64 = 128 << 10;
+const READ_AHEAD_BYTES: u64 = 128 << 10;
 /// The bytes that are requested at a time. Queries and commits may have to wait for them.
-const STEP: u64 = 16 * REQUEST;
+const STEP_BYTES: u64 = 16 * READ_AHEAD_BYTES;
 
 /// Loads up to `max_bytes` bytes in the background, and no more than half of the free memory.
 pub(crate) fn preload(path: &Path, max_bytes: u64) -> io::Result<()> {
@@ -39,12 +39,12 @@ fn load(path: &Path, max_bytes: u64) -> io::Result<u64> {
 
     let mut end = length;
     while end > first {
-        let start = end.saturating_sub(STEP).max(first);
-        for request in start / REQUEST..end.div_ceil(REQUEST) {
+        let start = end.saturating_sub(STEP_BYTES).max(first);
+        for request in start / READ_AHEAD_BYTES..end.div_ceil(READ_AHEAD_BYTES) {
             fadvise(
                 &*file,
-                request * REQUEST,
-                NonZeroU64::new(REQUEST),
+                request * READ_AHEAD_BYTES,
+                NonZeroU64::new(READ_AHEAD_BYTES),
                 Advice::WillNeed,
             )?;
         }
@@ -62,15 +62,15 @@ mod tests {
 
     use rustix::fs::{FlockOperation, fcntl_lock};
 
-    use super::{STEP, load};
+    use super::{STEP_BYTES, load};
 
     #[test]
     fn db_13_preloading_keeps_to_its_limit_and_drops_no_lock() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        file.as_file().set_len(3 * STEP + 5).unwrap();
+        file.as_file().set_len(3 * STEP_BYTES + 5).unwrap();
         fcntl_lock(&file, FlockOperation::LockShared).unwrap();
-        let loaded = [0, STEP + 7, u64::MAX].map(|max_bytes| load(file.path(), max_bytes).unwrap());
-        assert_eq!(loaded, [0, STEP + 7, 3 * STEP + 5]);
+        let loaded = [0, STEP_BYTES + 7, u64::MAX].map(|max_bytes| load(file.path(), max_bytes).unwrap());
+        assert_eq!(loaded, [0, STEP_BYTES + 7, 3 * STEP_BYTES + 5]);
         let state = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).unwrap();
         assert!(state.contains("POSIX"), "{state}");
     }

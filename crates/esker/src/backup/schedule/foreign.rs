@@ -1,8 +1,8 @@
 //! Chooses the backup that the health report names among those of other stores (RELAY-165).
 //!
-//! A relay that has lost its store starts with an empty one, which has a new id, and backs that up too. An operator who
-//! restores the newest backup would then get the empty store. So the health report, the relay's list of checks for
-//! operators, points to the largest backup whose store id differs from the present one.
+//! A relay that has lost its store starts with an empty one, which has a new id, and backs that up
+//! too. An operator who restores the newest backup would then get the empty store. So the health
+//! report points to the largest backup whose store id differs from the present one.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use esker_events_api::EventStore;
 use esker_relay::internal::{Finding, Level};
 use esker_support::format::counted;
 
-use super::{BackupFile, CHECK, DAMAGED};
+use super::{BackupFile, CHECK, DAMAGED_SUFFIX};
 use crate::backup::{Result, open_events};
 
 /// The newest intact backup of another store. Among several other stores, it is that with the most events.
@@ -18,8 +18,7 @@ pub(super) struct ForeignBackup {
     path: PathBuf,
     /// The number of its events. `None` if it does not open, as with the backup of an older version.
     events: Option<u64>,
-    /// The number of events in the present store.
-    own_events: u64,
+    present_store_events: u64,
 }
 
 async fn count_events(backup: &Path) -> Result<u64> {
@@ -34,7 +33,7 @@ impl ForeignBackup {
     pub(super) async fn choose(mut backups: Vec<BackupFile>, store: &dyn EventStore) -> Option<Self> {
         // The sort is stable, so this keeps each store's newest intact backup, or else its newest damaged one.
         backups.retain(|backup| !backup.is_own);
-        backups.sort_by_key(|backup| (backup.store_id.clone(), backup.suffix == DAMAGED));
+        backups.sort_by_key(|backup| (backup.store_id.clone(), backup.suffix == DAMAGED_SUFFIX));
         backups.dedup_by_key(|backup| backup.store_id.clone());
 
         let mut candidates = Vec::new();
@@ -48,11 +47,11 @@ impl ForeignBackup {
             .into_iter()
             .filter(|(_, events)| *events != Some(0))
             .max_by_key(|(_, events)| events.unwrap_or(u64::MAX))?;
-        let own_events = store.stats().await.map_or(0, |stats| stats.events);
+        let present_store_events = store.stats().await.map_or(0, |stats| stats.events);
         Some(Self {
             path,
             events,
-            own_events,
+            present_store_events,
         })
     }
 
@@ -65,10 +64,13 @@ impl ForeignBackup {
         );
         let found = format!(
             "{path} is the backup of another store, with {size}; this store has {}",
-            counted(self.own_events, "event")
+            counted(self.present_store_events, "event")
         );
 
-        let remedy = if self.events.is_none_or(|events| events > self.own_events) {
+        let remedy = if self
+            .events
+            .is_none_or(|events| events > self.present_store_events)
+        {
             format!(
                 "if that store was lost, stop the relay and run `esker restore {path}`; otherwise remove its backups"
             )
@@ -109,7 +111,7 @@ mod tests {
                 is_own: false,
                 suffix: ".db".to_owned(),
                 path: path(name),
-                made: SystemTime::UNIX_EPOCH,
+                modified_at: SystemTime::UNIX_EPOCH,
             };
             let chosen = ForeignBackup::choose(vec![backup], &store).await;
             assert_eq!(chosen.is_some(), is_named, "{name}");

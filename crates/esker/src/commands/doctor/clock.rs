@@ -11,9 +11,8 @@ const SYNCHRONISED: &str = "/run/systemd/timesync/synchronized";
 
 const CLOCK: Check = Check("clock");
 
-/// Checks the clock. `skew` is its difference from the clock of the server at the public URL, and `compare` returns a
-/// finding only if that is too large. Agreement proves nothing, because that server is usually this machine, so
-/// systemd-timesyncd is consulted next.
+/// Agreement with the server at the public URL proves nothing, because that is usually this
+/// machine. So systemd-timesyncd is consulted next.
 pub(super) fn check(skew: Option<Duration>) -> Finding {
     match skew.and_then(|skew| compare(CLOCK, skew, "the server at the public URL")) {
         Some(finding) => finding,

@@ -14,8 +14,7 @@ use serde_json::Value;
 
 use crate::public_url::PublicUrl;
 
-/// The time limit for one request, including its connection.
-const TIME_LIMIT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most bytes of a response's body that are read.
 const BODY_BYTES: usize = 4 << 20;
 
@@ -33,8 +32,7 @@ pub(super) struct HttpResponse {
     /// The server's time.
     pub(super) date: Option<SystemTime>,
     pub(super) body: String,
-    /// The IP address of this end of the connection.
-    pub(super) from: IpAddr,
+    pub(super) client_address: IpAddr,
 }
 
 impl HttpResponse {
@@ -60,7 +58,8 @@ impl Server {
 
     /// Asks the relay whether it knows the request's `Host`, and whether it sees this client's address.
     pub(super) async fn proxy_check(&self) -> anyhow::Result<HttpResponse> {
-        self.request(|from| format!("/proxyz?from={from}"), "*/*").await
+        self.request(|client_address| format!("/proxyz?from={client_address}"), "*/*")
+            .await
     }
 
     pub(super) async fn get(&self, path: &str) -> anyhow::Result<HttpResponse> {
@@ -69,7 +68,7 @@ impl Server {
 
     /// Opens a WebSocket, sends a request that matches nothing, and waits for the relay's first message.
     pub(super) async fn websocket(&self) -> anyhow::Result<()> {
-        in_time(async {
+        with_timeout(async {
             let stream = self.connect().await?.stream;
             let opening = Box::pin(tokio_tungstenite::client_async(self.url.to_string(), stream));
             let (mut socket, _) = opening.await.map_err(|error| anyhow!("{error}"))?;
@@ -92,11 +91,11 @@ impl Server {
         path: impl FnOnce(IpAddr) -> String,
         accept: &str,
     ) -> anyhow::Result<HttpResponse> {
-        in_time(async {
+        with_timeout(async {
             let connection = self.connect().await?;
-            let from = connection.local_address;
+            let client_address = connection.local_address;
             // This URL only supplies the `Host` header and the path. The connection has already decided on TLS.
-            let url = format!("http://{}{}", self.url.authority(), path(from));
+            let url = format!("http://{}{}", self.url.authority(), path(client_address));
             let request = Request::get(url).header("accept", accept).body(Vec::new())?;
 
             let response = send(connection, request, Some(BODY_BYTES)).await;
@@ -107,14 +106,14 @@ impl Server {
                 status: head.status,
                 date: date.and_then(|date| httpdate::parse_http_date(date).ok()),
                 body: String::from_utf8_lossy(&body).into_owned(),
-                from,
+                client_address,
             })
         })
         .await
     }
 
     /// True if the connection goes through `outbound.proxy`.
-    pub(super) fn is_proxied(&self) -> bool {
+    pub(super) fn uses_outbound_proxy(&self) -> bool {
         self.connector.is_proxied(&self.url.to_string())
     }
 
@@ -127,8 +126,7 @@ impl Server {
     }
 }
 
-/// Fails if the work takes longer than [`TIME_LIMIT`].
-pub(super) async fn in_time<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    let ended = tokio::time::timeout(TIME_LIMIT, work).await;
-    ended.map_err(|_| anyhow!("no answer within {} s", TIME_LIMIT.as_secs()))?
+pub(super) async fn with_timeout<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let ended = tokio::time::timeout(REQUEST_TIMEOUT, work).await;
+    ended.map_err(|_| anyhow!("no answer within {} s", REQUEST_TIMEOUT.as_secs()))?
 }

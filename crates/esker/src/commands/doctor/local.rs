@@ -1,7 +1,4 @@
 //! Checks the relay on its own port: whether it runs, has this configuration, and can store events.
-//!
-//! These are checks of `esker doctor`. Each gives a `Finding`: a status, a message and perhaps a remedy. `listen` is
-//! the relay's configured address, in which `reachable` replaces a wildcard such as `0.0.0.0` by the loopback address.
 
 use std::net::SocketAddr;
 
@@ -29,8 +26,8 @@ fn server(address: SocketAddr, url: Option<PublicUrl>) -> Server {
 
 /// The health report of the relay on this machine.
 pub(crate) async fn health_report(listen: SocketAddr, url: Option<PublicUrl>) -> Option<Vec<Finding>> {
-    let answer = server(reachable(listen), url).get("/admin/health").await.ok()?;
-    serde_json::from_value(answer.json()["checks"].take()).ok()
+    let response = server(reachable(listen), url).get("/admin/health").await.ok()?;
+    serde_json::from_value(response.json()["checks"].take()).ok()
 }
 
 /// Adds the findings of the relay's own health report.
@@ -69,24 +66,23 @@ pub(super) async fn check(
     let address = reachable(listen);
     let has_url = url.is_some();
     let server = server(address, url);
-    // The command line with which the user can start this relay.
-    let start = package::start(config.file());
-    let answer = match server.document().await {
-        Ok(answer) => answer,
+    let start_command = package::start(config.file());
+    let response = match server.document().await {
+        Ok(response) => response,
         Err(error) => {
             let finding = RELAY.problem(format!("no relay answers at {address}: {error:#}"));
             return (
-                finding.remedy(format!("start it with `{start}`, and read its log")),
+                finding.remedy(format!("start it with `{start_command}`, and read its log")),
                 None,
             );
         }
     };
 
-    let restart = format!("restart the relay with `{start}`");
-    let Some(document) = answer.document() else {
+    let restart = format!("restart the relay with `{start_command}`");
+    let Some(document) = response.document() else {
         let found = format!(
             "{address} answers {}, without an information document",
-            answer.status
+            response.status
         );
         let remedy = format!("{restart}; if another program has this port, change `listen`");
         return (RELAY.problem(found).remedy(remedy), None);

@@ -1,6 +1,6 @@
 //! Checks what the relay needs from its machine: enough open files, and the store's file (RELAY-77).
 //!
-//! In both checks, `relay` is the running relay's process, or `None` if there is none or this user cannot see it.
+//! In both checks, `relay` is `None` if no relay runs, or if this user cannot see its process.
 
 use std::{fs, io, path::Path};
 
@@ -32,15 +32,15 @@ pub(super) fn open_files(config: &Config, relay: Option<&Process>) -> Finding {
     let wanted = u64::from(config.limits.connections);
     // Each connection needs one descriptor. The rest are the files that are open now, and a reserve for later ones.
     let other_files = relay.files() + RESERVED_FILES;
-    let room = limit.saturating_sub(other_files);
+    let possible_connections = limit.saturating_sub(other_files);
     let found = format!("the relay's limit of {} allows", number(limit));
-    if room >= wanted {
+    if possible_connections >= wanted {
         return FILES.ok(format!("{found} all {} connections", number(wanted)));
     }
 
     let enough = (wanted + other_files).next_power_of_two();
     FILES
-        .warning(format!("{found} about {} of {} connections", number(room), number(wanted)))
+        .warning(format!("{found} about {} of {} connections", number(possible_connections), number(wanted)))
         .remedy(format!(
             "set `LimitNOFILE={enough}` with `sudo systemctl edit esker`, or `ulimit -n {enough}` in its shell, or lower `limits.connections`"
         ))

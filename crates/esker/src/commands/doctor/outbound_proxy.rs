@@ -2,7 +2,7 @@
 
 use esker_external::Connector;
 
-use super::{Check, Finding, http::in_time};
+use super::{Check, Finding, http::with_timeout};
 use crate::{config::Config, exit::Usage, outbound};
 
 const PROXY: Check = Check("outbound proxy");
@@ -17,7 +17,7 @@ pub(super) async fn check(config: &Config) -> Option<Finding> {
 
     // Any proxy, even a SOCKS one, is addressed as `http://`, because only the TCP connection is tested.
     let url = format!("http://{server}");
-    let connected = in_time(async { Ok(Connector::default().connect(&url).await?) }).await;
+    let connected = with_timeout(async { Ok(Connector::default().connect(&url).await?) }).await;
     Some(match connected {
         Ok(_) => PROXY.ok("it accepts connections"),
         Err(error) => PROXY

@@ -1,8 +1,8 @@
 //! Checks that the relay can start the programs of its plugins and hooks. None is run, as that may have effects (RELAY-77).
 //!
-//! A command is a line for the shell, of which only simple forms are analysed. Paths and permissions are judged as the
-//! relay's process sees them, because systemd hides some folders from it. `Process::view` translates such a path into
-//! one that this process can open.
+//! A command is a line for the shell, of which only simple forms are analysed. Paths and
+//! permissions are judged as the relay's process sees them ([`Process::view`]), because systemd
+//! hides some folders from it.
 
 use std::{
     fs::{self, File},
@@ -30,8 +30,16 @@ const SHELL_WORDS: [&str; 13] = [
     ".", ":", "case", "cd", "eval", "exit", "export", "for", "if", "read", "set", "until", "while",
 ];
 
-/// What is wrong, and the remedy.
-type Fault = (String, String);
+struct Fault {
+    found: String,
+    remedy: String,
+}
+
+impl Fault {
+    fn new(found: String, remedy: String) -> Self {
+        Self { found, remedy }
+    }
+}
 
 /// A finding for each configured command. `relay` is the relay's process, if it is visible.
 pub(super) fn check(config: &Config, relay: Option<&Process>) -> Vec<Finding> {
@@ -96,21 +104,20 @@ fn examine(key: &str, command: &str, relay: Option<&Process>) -> Finding {
         .find(|word| *word != "-u")
         .filter(|_| INTERPRETERS.contains(&name));
 
-    // Without the relay's process, this user's own rights are checked. `Ok(false)` means that only a shell could tell
-    // which script is meant.
+    // Without the relay's process, this user's own rights are checked.
     let own = Process::own();
     let process = relay.unwrap_or(&own);
-    let checked = find(process, program)
-        .and_then(|path| interpreter(process, &path))
+    let is_script_known = find(process, program)
+        .and_then(|path| check_interpreter(process, &path))
         .and_then(|()| match script {
             Some(script) if is_plain(&script) && !script.starts_with('-') => {
-                usable(process, Path::new(script), READ).map(|()| true)
+                check_usable(process, Path::new(script), READ).map(|()| true)
             }
             script => Ok(script.is_none()),
         });
 
-    match (checked, relay) {
-        (Err((found, remedy)), _) => PROGRAM.problem(format!("{key}: {found}")).remedy(remedy),
+    match (is_script_known, relay) {
+        (Err(Fault { found, remedy }), _) => PROGRAM.problem(format!("{key}: {found}")).remedy(remedy),
         (Ok(false), _) => needs_shell(),
         (Ok(true), Some(_)) => PROGRAM.ok(format!("{key}: the relay can start {program}")),
         (Ok(true), None) => PROGRAM.skipped(format!(
@@ -122,7 +129,7 @@ fn examine(key: &str, command: &str, relay: Option<&Process>) -> Finding {
 /// Finds a program as the shell does.
 fn find(process: &Process, program: &str) -> Result<PathBuf, Fault> {
     if program.contains('/') {
-        return usable(process, Path::new(program), EXECUTE).map(|()| program.into());
+        return check_usable(process, Path::new(program), EXECUTE).map(|()| program.into());
     }
 
     let mut paths = process
@@ -130,9 +137,9 @@ fn find(process: &Process, program: &str) -> Result<PathBuf, Fault> {
         .into_iter()
         .map(|folder| folder.join(program));
     paths
-        .find(|path| usable(process, path, EXECUTE).is_ok())
+        .find(|path| check_usable(process, path, EXECUTE).is_ok())
         .ok_or_else(|| {
-            (
+            Fault::new(
                 format!("{program} is not in the relay's PATH"),
                 "install it, or give its absolute path".to_owned(),
             )
@@ -140,7 +147,7 @@ fn find(process: &Process, program: &str) -> Result<PathBuf, Fault> {
 }
 
 /// Checks the interpreter in a script's `#!` line. A file without such a line passes.
-fn interpreter(process: &Process, script: &Path) -> Result<(), Fault> {
+fn check_interpreter(process: &Process, script: &Path) -> Result<(), Fault> {
     let mut head = Vec::new();
     let _ = File::open(process.view(script)).and_then(|file| file.take(256).read_to_end(&mut head));
     let head = String::from_utf8_lossy(&head);
@@ -148,9 +155,9 @@ fn interpreter(process: &Process, script: &Path) -> Result<(), Fault> {
         return Ok(());
     };
 
-    usable(process, script, READ)?;
+    check_usable(process, script, READ)?;
     if line.ends_with('\r') {
-        return Err((
+        return Err(Fault::new(
             format!("{} has Windows line endings", script.display()),
             format!(r"run `sed -i 's/\r$//' {}`", quoted(&script.to_string_lossy())),
         ));
@@ -162,7 +169,7 @@ fn interpreter(process: &Process, script: &Path) -> Result<(), Fault> {
         program => program,
     };
     match program {
-        Some(program) if find(process, program).is_err() => Err((
+        Some(program) if find(process, program).is_err() => Err(Fault::new(
             format!(
                 "{} needs {program}, which the relay cannot start",
                 script.display()
@@ -174,11 +181,11 @@ fn interpreter(process: &Process, script: &Path) -> Result<(), Fault> {
 }
 
 /// Checks that the process can reach a file, and has a permission for it.
-fn usable(process: &Process, path: &Path, permission: u32) -> Result<(), Fault> {
+fn check_usable(process: &Process, path: &Path, permission: u32) -> Result<(), Fault> {
     let path = process.absolute(path);
     let metadata = |path| fs::metadata(process.view(path)).ok();
     let Some(file) = metadata(&path).filter(fs::Metadata::is_file) else {
-        return Err((
+        return Err(Fault::new(
             format!("the relay sees no file at {}", path.display()),
             "give the absolute path of the program; the systemd service cannot see /home, /root and /tmp"
                 .to_owned(),
@@ -187,7 +194,7 @@ fn usable(process: &Process, path: &Path, permission: u32) -> Result<(), Fault> 
 
     let is_closed = |folder| metadata(folder).is_some_and(|folder| !process.may(EXECUTE, &folder));
     if let Some(folder) = path.ancestors().skip(1).find(|folder| is_closed(folder)) {
-        return Err((
+        return Err(Fault::new(
             format!("the relay may not enter {}", folder.display()),
             "move the program to a folder such as /usr/local/bin".to_owned(),
         ));
@@ -197,7 +204,7 @@ fn usable(process: &Process, path: &Path, permission: u32) -> Result<(), Fault> 
         return Ok(());
     }
     let verb = if permission == READ { "read" } else { "execute" };
-    Err((
+    Err(Fault::new(
         format!("the relay may not {verb} {}", path.display()),
         format!("run `chmod a+rx {}`", quoted(&path.to_string_lossy())),
     ))

@@ -1,9 +1,8 @@
 //! The part of `esker doctor` that checks the relay as its clients reach it, through the public URL and the reverse
 //! proxy (RELAY-75).
 //!
-//! Each `Check` yields one `Finding`: ok, skipped, a warning or a problem, which may have a remedy for the operator.
-//! "The proxy" is the reverse proxy in front of the relay. `outbound.proxy` is another one, such as Tor, through which
-//! this machine makes its own connections. `is_proxied` always refers to `outbound.proxy`.
+//! "The proxy" is the reverse proxy in front of the relay, and not `outbound.proxy`, through which
+//! this machine makes its own connections.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -25,27 +24,31 @@ const HOST: Check = Check("Host header");
 const ADDRESS: Check = Check("client address");
 const METRICS: Check = Check("metrics");
 
-/// Runs the five checks above. Returns the findings, and how far the server's clock is from this machine's.
-///
-/// `url` is the parsed `relay.url`, or `None` if it is not set. `own` is the information document (NIP-11) of the relay
-/// on this machine, if it runs.
+/// Runs the five checks above. Returns the findings, and how far the server's clock is from this
+/// machine's.
 pub(super) async fn check(
     config: &Config,
     listen: SocketAddr,
     url: Option<Result<PublicUrl, &str>>,
-    own: Option<&Value>,
+    local_document: Option<&Value>,
 ) -> (Vec<Finding>, Option<Duration>) {
     let mut skew = None;
     let reached = match server_at(config, url) {
         Ok(server) => {
-            let answer = server.document().await;
-            skew = answer
+            let response = server.document().await;
+            skew = response
                 .as_ref()
                 .ok()
-                .and_then(|answer| answer.date)
+                .and_then(|response| response.date)
                 .map(clock::skew);
-            identify(&server, reachable(listen), config.tls.is_on(), answer, own)
-                .map(|finding| (server, finding))
+            identify(
+                &server,
+                reachable(listen),
+                config.tls.is_on(),
+                response,
+                local_document,
+            )
+            .map(|finding| (server, finding))
         }
         Err(finding) => Err(finding),
     };
@@ -102,33 +105,33 @@ fn server_at(config: &Config, url: Option<Result<PublicUrl, &str>>) -> Result<Se
     }
 }
 
-/// Checks that the answer at the public URL comes from this machine's relay, which listens at `relay`. `has_tls` is
-/// true if that relay serves TLS itself. Both variants hold the finding, but `Err` means that the further checks must
-/// be skipped, because they would fail or describe another server.
+/// Checks that the response at the public URL comes from this machine's relay. Both variants hold
+/// the finding, but `Err` means that the further checks must be skipped, because they would fail or
+/// describe another server.
 fn identify(
     server: &Server,
-    relay: SocketAddr,
-    has_tls: bool,
-    answer: anyhow::Result<HttpResponse>,
-    own: Option<&Value>,
+    relay_address: SocketAddr,
+    relay_serves_tls: bool,
+    response: anyhow::Result<HttpResponse>,
+    local_document: Option<&Value>,
 ) -> Result<Finding, Finding> {
     let url = &server.url;
     let host = &url.host;
-    let answer = answer.map_err(|error| {
+    let response = response.map_err(|error| {
         let is_of_tls = matches!(error.downcast_ref(), Some(ConnectError::Tls(_)));
-        let remedy = if is_of_tls && has_tls {
+        let remedy = if is_of_tls && relay_serves_tls {
             "see the check `certificate`; if that is ok and its authority is private, name the authority's file in SSL_CERT_FILE".to_owned()
         } else if is_of_tls {
             format!(
                 "give the proxy a valid certificate for {host}; its log says why it has none. Name a private \
                  authority's file in SSL_CERT_FILE"
             )
-        } else if server.is_proxied() {
+        } else if server.uses_outbound_proxy() {
             format!("check `outbound.proxy`, or add {host} to `outbound.no_proxy` to connect directly")
         } else {
             format!(
                 "point {host} at this machine, start the {}, and open port {} in the firewall",
-                if has_tls { "relay" } else { "proxy" },
+                if relay_serves_tls { "relay" } else { "proxy" },
                 url.port
             )
         };
@@ -137,16 +140,16 @@ fn identify(
     })?;
 
     let forward = format!(
-        "forward {host} to the relay: `reverse_proxy {relay}` in Caddy, `proxy_pass http://{relay};` in nginx"
+        "forward {host} to the relay: `reverse_proxy {relay_address}` in Caddy, `proxy_pass http://{relay_address};` in nginx"
     );
-    let Some(document) = answer.document() else {
+    let Some(document) = response.document() else {
         let found = format!(
             "{url} answers {}, without an information document (NIP-11)",
-            answer.status
+            response.status
         );
-        return Err(URL.problem(found).remedy(match own {
-            None if answer.status.is_server_error() => "start the relay first".to_owned(),
-            _ if answer.status.is_redirection() => {
+        return Err(URL.problem(found).remedy(match local_document {
+            None if response.status.is_server_error() => "start the relay first".to_owned(),
+            _ if response.status.is_redirection() => {
                 "set `relay.url` to the URL that it redirects to".to_owned()
             }
             _ => forward,
@@ -156,12 +159,17 @@ fn identify(
     // `self` is the relay's key, and `epoch` identifies its store. All relay processes on one store report the same
     // pair.
     let identity = |document: &Value| [document["self"].clone(), document["epoch"].clone()];
-    match own.map(identity).filter(|own| own.iter().any(Value::is_string)) {
+    match local_document
+        .map(identity)
+        .filter(|local_document| local_document.iter().any(Value::is_string))
+    {
         None => Ok(URL.skipped(format!(
             "a relay answers at {url}, but there is none here to compare it with"
         ))),
-        Some(own) if own != identity(&document) => Err(URL
-            .problem(format!("{url} leads to another relay than the one at {relay}"))
+        Some(local_document) if local_document != identity(&document) => Err(URL
+            .problem(format!(
+                "{url} leads to another relay than the one at {relay_address}"
+            ))
             .remedy(format!("check the DNS record, and {forward}"))),
         Some(_) => Ok(URL.ok(format!("{url} leads to this relay"))),
     }
@@ -179,12 +187,12 @@ async fn websocket(server: &Server) -> Finding {
 
 /// Checks that the proxy passes on the `Host` header and the client's address.
 async fn headers(config: &Config, server: &Server) -> [Finding; 2] {
-    // The relay's endpoint `/proxyz` reports what it has seen of this request. `from` is this client's own address.
+    // The relay's endpoint `/proxyz` reports what it has seen of this request.
     let seen = server
         .proxy_check()
         .await
-        .map(|answer| (answer.json(), answer.from));
-    let Some((seen, from)) = seen.ok().filter(|(seen, _)| seen["knows_host"].is_boolean()) else {
+        .map(|response| (response.json(), response.client_address));
+    let Some((seen, client_address)) = seen.ok().filter(|(seen, _)| seen["knows_host"].is_boolean()) else {
         return [HOST, ADDRESS].map(|check| {
             check
                 .skipped("the relay does not answer at /proxyz")
@@ -203,18 +211,18 @@ async fn headers(config: &Config, server: &Server) -> [Finding; 2] {
         address(
             config,
             seen["address"].as_str().unwrap_or_default(),
-            from,
-            server.is_proxied(),
+            client_address,
+            server.uses_outbound_proxy(),
         ),
     ]
 }
 
-/// Judges what the relay sees of this client's address, `from`. `is_proxied` is true if the request has gone through
-/// `outbound.proxy`.
+/// Judges what the relay sees of this client's address.
 ///
-/// `verdict` is the relay's answer at `/proxyz`: `missing` if the reverse proxy's header has no address, `untrusted` if
-/// that proxy is not in `proxy.trusted`, and otherwise `same` or `other`, by comparison with `from`.
-fn address(config: &Config, verdict: &str, from: IpAddr, is_proxied: bool) -> Finding {
+/// `verdict` is the relay's answer at `/proxyz`: `missing` if the reverse proxy's header has no
+/// address, `untrusted` if that proxy is not in `proxy.trusted`, and otherwise `same` or `other`,
+/// by comparison with `client_address`.
+fn address(config: &Config, verdict: &str, client_address: IpAddr, uses_outbound_proxy: bool) -> Finding {
     let header = &config.proxy.header;
     let start = package::start(config.file());
     let shared = "so all clients share one address for limits and bans";
@@ -233,13 +241,13 @@ fn address(config: &Config, verdict: &str, from: IpAddr, is_proxied: bool) -> Fi
         _ if config.proxy.trusted.value.iter().any(|network| network.ends_with("/0")) => ADDRESS
             .problem(format!("every client counts as a proxy, {shared}"))
             .remedy("list only the proxy's address in `proxy.trusted`"),
-        _ if is_proxied => ADDRESS.skipped("`outbound.proxy` hides this client's own address"),
-        "same" => ADDRESS.ok(format!("the relay sees this client's address, {from}")),
-        _ if matches!(from, IpAddr::V4(from) if from.is_private()) => ADDRESS
-            .skipped(format!("the proxy reports an address, but NAT may hide this client's own, {from}"))
+        _ if uses_outbound_proxy => ADDRESS.skipped("`outbound.proxy` hides this client's own address"),
+        "same" => ADDRESS.ok(format!("the relay sees this client's address, {client_address}")),
+        _ if matches!(client_address, IpAddr::V4(client_address) if client_address.is_private()) => ADDRESS
+            .skipped(format!("the proxy reports an address, but NAT may hide this client's own, {client_address}"))
             .remedy(chain),
         _ => ADDRESS
-            .warning(format!("the proxy reports another address than this client's, {from}"))
+            .warning(format!("the proxy reports another address than this client's, {client_address}"))
             .remedy(chain),
     }
 }
@@ -251,10 +259,10 @@ async fn metrics(server: &Server, is_direct: bool, listen: SocketAddr) -> Findin
     }
     match server.get("/metrics").await {
         // `# TYPE` lines identify the text format of Prometheus.
-        Ok(answer) if answer.body.contains("# TYPE ") => METRICS
+        Ok(response) if response.body.contains("# TYPE ") => METRICS
             .warning("/metrics is served at the public URL")
             .remedy("block it in a proxy: `respond /metrics 404` in Caddy, `location = /metrics { return 404; }` in nginx"),
-        Ok(answer) if answer.status.is_server_error() => METRICS.skipped(format!("/metrics answers {}", answer.status)),
+        Ok(response) if response.status.is_server_error() => METRICS.skipped(format!("/metrics answers {}", response.status)),
         Ok(_) if listen.ip().is_loopback() => METRICS.ok("/metrics is not public"),
         Ok(_) => METRICS
             .skipped(format!("the proxy blocks /metrics, but whoever can reach {listen} bypasses it"))

@@ -1,8 +1,9 @@
 //! Keeps imported events from gaining readers (RELAY-83).
 //!
-//! An export states each event's limits. In other files, only a room's metadata shows that the room is private, and it
-//! may follow the room's events. So those events wait until all files are read. An answer may not name its room
-//! and may precede its parent, so all answers wait too if another process could serve them meanwhile.
+//! An export states each event's limits. In other files, only a room's metadata shows that the room
+//! is private, and it may follow the room's events. So those events wait until all files are read.
+//! A reply may not name its room and may precede its parent, so all replies wait too if another
+//! process could serve them meanwhile.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -22,12 +23,10 @@ use esker_relay::{
 /// The files in a backup of haven, another relay, that only its owner's circle reads.
 const HAVEN_FILES: [&str; 2] = ["private.jsonl", "chat.jsonl"];
 
-/// A room's metadata, and the events that set it (NIP-29).
-const METADATA: u16 = 39_000;
-const EDITS: [u16; 2] = [9002, 9007];
+const ROOM_METADATA_KIND: u16 = 39_000;
+const ROOM_EDIT_KINDS: [u16; 2] = [9002, 9007];
 
-/// What becomes of an event.
-pub(super) enum Fate {
+pub(super) enum ImportDecision {
     Store(Arc<Event>),
     /// More people could read it, because the store lacks this limit.
     Skip(AccessLimit),
@@ -37,7 +36,7 @@ pub(super) enum Fate {
 
 /// What the files have shown of a room.
 #[derive(Default)]
-struct Room {
+struct RoomEvidence {
     /// Whether it is private according to its metadata, if there is any.
     is_described_private: Option<bool>,
     /// True if an edit has made it private, or an export says that it is.
@@ -45,7 +44,7 @@ struct Room {
     has_events: bool,
 }
 
-impl Room {
+impl RoomEvidence {
     fn is_private(&self) -> bool {
         self.is_described_private.unwrap_or(self.was_private)
     }
@@ -53,17 +52,15 @@ impl Room {
 
 /// Decides about the events of one import.
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-pub(super) struct Gate {
+pub(super) struct PrivacyGate {
     readership: Readership,
-    /// True if the operator has chosen to store everything.
     includes_private: bool,
-    /// True if another process may serve the store during the import.
-    is_shared: bool,
-    rooms: HashMap<Arc<str>, Room>,
+    may_be_served_meanwhile: bool,
+    rooms: HashMap<Arc<str>, RoomEvidence>,
     /// The room of each waiting event that has one.
-    waiting_ids: HashMap<EventId, Arc<str>>,
-    waiting_addresses: HashMap<Address, Arc<str>>,
-    /// True if the files were not read to their end, so that any room may be private.
+    room_by_waiting_id: HashMap<EventId, Arc<str>>,
+    room_by_waiting_address: HashMap<Address, Arc<str>>,
+    /// The files were not read to their end, so any room may be private.
     is_incomplete: bool,
     /// True once all files are read, if they have events of a private room.
     has_private_events: bool,
@@ -73,15 +70,15 @@ fn has_tag(event: &Event, names: &[&str]) -> bool {
     event.tags().any(|tag| names.contains(&tag.name()))
 }
 
-impl Gate {
-    pub(super) fn new(readership: Readership, includes_private: bool, is_shared: bool) -> Self {
+impl PrivacyGate {
+    pub(super) fn new(readership: Readership, includes_private: bool, may_be_served_meanwhile: bool) -> Self {
         Self {
             readership,
             includes_private,
-            is_shared,
+            may_be_served_meanwhile,
             rooms: HashMap::new(),
-            waiting_ids: HashMap::new(),
-            waiting_addresses: HashMap::new(),
+            room_by_waiting_id: HashMap::new(),
+            room_by_waiting_address: HashMap::new(),
             is_incomplete: false,
             has_private_events: false,
         }
@@ -93,7 +90,7 @@ impl Gate {
     }
 
     /// Decides about an event of the file `source`, whose line states this `privacy`.
-    pub(super) fn admit(&mut self, source: &str, event: Arc<Event>, mut privacy: Privacy) -> Fate {
+    pub(super) fn admit(&mut self, source: &str, event: Arc<Event>, mut privacy: Privacy) -> ImportDecision {
         let name = source.rsplit(['/', '\\']).next().unwrap_or_default();
         if HAVEN_FILES.iter().any(|known| name.starts_with(known)) && event.kind() != kind::VANISH {
             privacy.by.push(AccessLimit::Readers);
@@ -102,10 +99,10 @@ impl Gate {
         let event = match self.readership.protect(Arc::clone(&event), &privacy) {
             Ok(protected) => protected,
             Err(_) if self.includes_private => event,
-            Err(limit) => return Fate::Skip(limit),
+            Err(limit) => return ImportDecision::Skip(limit),
         };
         if !self.includes_private && self.readership.reveals_code(&event) {
-            return Fate::Skip(AccessLimit::Rooms);
+            return ImportDecision::Skip(AccessLimit::Rooms);
         }
         if let Some(id) = &privacy.room {
             let room = self.rooms.entry(id.as_str().into()).or_default();
@@ -118,10 +115,10 @@ impl Gate {
 
         let id = audience::own(&event).map(Arc::from);
         let Some(id) = id.or_else(|| self.room_of_parents(&event)) else {
-            let may_answer_room =
-                held::names_room_kind(&event) || self.is_shared && audience::is_reply(&event);
-            return if may_answer_room {
-                Fate::Wait(event)
+            let may_reply_into_room =
+                held::names_room_kind(&event) || self.may_be_served_meanwhile && audience::is_reply(&event);
+            return if may_reply_into_room {
+                ImportDecision::Wait(event)
             } else {
                 self.store(event)
             };
@@ -129,28 +126,28 @@ impl Gate {
 
         let room = self.rooms.entry(Arc::clone(&id)).or_default();
         let is_private = || has_tag(&event, &["private", "hidden"]);
-        if event.kind() == METADATA {
+        if event.kind() == ROOM_METADATA_KIND {
             *room.is_described_private.get_or_insert_default() |= is_private();
         } else {
-            room.was_private |= EDITS.contains(&event.kind()) && is_private();
+            room.was_private |= ROOM_EDIT_KINDS.contains(&event.kind()) && is_private();
             room.has_events = true;
         }
 
         // Even a private room shows its metadata, unless it is hidden.
         let is_public = room.is_described_private == Some(false)
-            || event.kind() == METADATA && !has_tag(&event, &["hidden"]);
+            || event.kind() == ROOM_METADATA_KIND && !has_tag(&event, &["hidden"]);
         if is_public || self.readership.hides(&event) {
             return self.store(event);
         }
-        self.waiting_addresses
+        self.room_by_waiting_address
             .extend(Address::of(&event).map(|address| (address, Arc::clone(&id))));
-        self.waiting_ids.insert(event.id(), id);
-        Fate::Wait(event)
+        self.room_by_waiting_id.insert(event.id(), id);
+        ImportDecision::Wait(event)
     }
 
     /// With rooms, a reply is held if its parent is missing and has a kind that rooms use (RELAY-154).
-    fn store(&self, event: Arc<Event>) -> Fate {
-        Fate::Store(if self.holds_replies() {
+    fn store(&self, event: Arc<Event>) -> ImportDecision {
+        ImportDecision::Store(if self.holds_replies() {
             held::mark_by_kind(event)
         } else {
             event
@@ -161,16 +158,16 @@ impl Gate {
         self.readership.has_rooms()
     }
 
-    /// The room of a waiting event that this one answers or deletes.
+    /// The room of a waiting event that this one replies to or deletes.
     fn room_of_parents(&self, event: &Event) -> Option<Arc<str>> {
-        if self.waiting_ids.is_empty() {
+        if self.room_by_waiting_id.is_empty() {
             return None;
         }
         let Targets { ids, addresses } = audience::targets([event]);
-        let by_id = ids.iter().filter_map(|id| self.waiting_ids.get(id));
+        let by_id = ids.iter().filter_map(|id| self.room_by_waiting_id.get(id));
         let by_address = addresses
             .iter()
-            .filter_map(|address| self.waiting_addresses.get(address));
+            .filter_map(|address| self.room_by_waiting_address.get(address));
         by_id
             .chain(by_address)
             .max_by_key(|id| self.is_private(id))
@@ -187,10 +184,10 @@ impl Gate {
     /// Ends the reading. The metadata of an earlier import counts too.
     pub(super) async fn close(&mut self, store: &dyn EventStore, is_complete: bool) -> Result<(), Error> {
         self.is_incomplete = !is_complete;
-        let waiting: HashSet<_> = self.waiting_ids.values().cloned().collect();
+        let waiting: HashSet<_> = self.room_by_waiting_id.values().cloned().collect();
         for ids in Vec::from_iter(waiting).chunks(200) {
             let filter = Filter::default()
-                .kinds([METADATA])
+                .kinds([ROOM_METADATA_KIND])
                 .tag('d', ids.iter().map(|id| &**id));
             for list in store
                 .query([filter].into())
@@ -213,28 +210,28 @@ impl Gate {
         self.has_private_events || self.is_incomplete
     }
 
-    /// Finds the waiting events that answer a private one, at any depth and in any order.
-    pub(super) fn trace_answers(
+    /// Finds the waiting events that reply to a private one, at any depth and in any order.
+    pub(super) fn trace_replies(
         &mut self,
         waiting: impl Iterator<Item = anyhow::Result<Event>>,
     ) -> anyhow::Result<()> {
-        let mut answers = HashMap::<_, Vec<_>>::new();
+        let mut replies = HashMap::<_, Vec<_>>::new();
         for event in waiting {
             let event = event?;
             if let Some(room) = self.room_of_parents(&event) {
-                self.waiting_ids.entry(event.id()).or_insert(room);
+                self.room_by_waiting_id.entry(event.id()).or_insert(room);
             }
             for parent in audience::targets([&event]).ids {
-                answers.entry(parent).or_default().push(event.id());
+                replies.entry(parent).or_default().push(event.id());
             }
         }
 
         let mut parents = self.private_ids();
         while let Some(parent) = parents.pop() {
-            let room = Arc::clone(&self.waiting_ids[&parent]);
-            for answer in answers.remove(&parent).unwrap_or_default() {
-                self.waiting_ids.insert(answer, Arc::clone(&room));
-                parents.push(answer);
+            let room = Arc::clone(&self.room_by_waiting_id[&parent]);
+            for reply in replies.remove(&parent).unwrap_or_default() {
+                self.room_by_waiting_id.insert(reply, Arc::clone(&room));
+                parents.push(reply);
             }
         }
         Ok(())
@@ -242,7 +239,7 @@ impl Gate {
 
     /// Decides about an event that has waited. `None` if it must be left out.
     pub(super) fn admit_waiting(&self, event: Arc<Event>) -> Option<Arc<Event>> {
-        let room = self.waiting_ids.get(&event.id()).cloned();
+        let room = self.room_by_waiting_id.get(&event.id()).cloned();
         match room.or_else(|| self.room_of_parents(&event)) {
             Some(id) if self.is_private(&id) => None,
             // Its parent is not among the waiting events, and may be private.
@@ -257,7 +254,7 @@ impl Gate {
 
     /// The waiting events that were left out.
     pub(super) fn private_ids(&self) -> Vec<EventId> {
-        let waiting = self.waiting_ids.iter();
+        let waiting = self.room_by_waiting_id.iter();
         waiting
             .filter(|(_, room)| self.is_private(room))
             .map(|(id, _)| *id)

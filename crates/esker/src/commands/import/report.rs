@@ -1,7 +1,8 @@
 //! The report of an import: figures, and the refused lines.
 //!
-//! The importer calls `Report` as its `ImportObserver`: `checked` after it has verified a line, `prepare` before it
-//! stores an event, `inserted` with the store's outcome, and `committed` after a batch.
+//! The importer calls [`Report`] as its [`ImportObserver`]: `checked` after it has verified a line,
+//! `prepare` before it stores an event, `inserted` with the store's outcome, and `committed` after
+//! a batch.
 
 use std::{
     collections::BTreeMap,
@@ -23,8 +24,8 @@ use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use super::{
-    privacy::{Fate, Gate},
-    waiting::{Entry, Spool},
+    privacy::{ImportDecision, PrivacyGate},
+    waiting::{Spool, SpoolEntry},
 };
 use crate::{administration::events, lines::Output, output, table};
 
@@ -36,7 +37,7 @@ struct ImportCounts {
     /// Events that were new to the store.
     stored: u64,
     /// Events that left the store, because an event of this import replaced or deleted them. Some were stored by it, too.
-    #[serde(serialize_with = "load")]
+    #[serde(serialize_with = "serialize_counter")]
     removed: Arc<AtomicU64>,
     /// Events that were not stored, because the store has a newer version of them.
     replaced: u64,
@@ -59,18 +60,16 @@ pub(super) struct Report {
     counts: ImportCounts,
     /// The file of `--rejects`, which gets every refused line.
     rejects: Option<Output>,
-    pub(super) gate: Gate,
+    pub(super) gate: PrivacyGate,
     pub(super) spool: Spool,
     /// The limits for whose lack events were left out.
-    lacking: Vec<AccessLimit>,
-    /// The number of refused lines so far.
+    lacking_limits: Vec<AccessLimit>,
     refused_lines: u64,
     bar: ProgressBar,
     started: Instant,
 }
 
-/// Serializes the current value of a counter.
-fn load<S: Serializer>(count: &AtomicU64, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_counter<S: Serializer>(count: &AtomicU64, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_u64(count.load(Relaxed))
 }
 
@@ -78,14 +77,13 @@ fn load<S: Serializer>(count: &AtomicU64, serializer: S) -> Result<S::Ok, S::Err
 const MAX_REFUSALS_SHOWN: u64 = 10;
 
 impl Report {
-    /// Begins a report that also writes refused lines to `rejects`.
-    pub(super) fn new(rejects: Option<Output>, gate: Gate, bar: ProgressBar) -> Self {
+    pub(super) fn new(rejects: Option<Output>, gate: PrivacyGate, bar: ProgressBar) -> Self {
         Self {
             counts: ImportCounts::default(),
             rejects,
             gate,
             spool: Spool::default(),
-            lacking: Vec::new(),
+            lacking_limits: Vec::new(),
             refused_lines: 0,
             bar,
             started: Instant::now(),
@@ -95,8 +93,8 @@ impl Report {
     /// Reports an event that is left out, because the store lacks a limit.
     pub(super) fn skipped(&mut self, source: &str, line: u64, limit: AccessLimit) -> io::Result<()> {
         self.counts.private += 1;
-        if !self.lacking.contains(&limit) {
-            self.lacking.push(limit);
+        if !self.lacking_limits.contains(&limit) {
+            self.lacking_limits.push(limit);
         }
         self.refused(source, line, "private: more people could read this event here")
     }
@@ -111,7 +109,7 @@ impl Report {
     /// Says what to do about the private events, and returns whether any are left out or hidden from their readers.
     pub(super) fn explain_private(&self) -> bool {
         if self.counts.private > 0 {
-            let settings: Vec<_> = self.lacking.iter().map(|limit| limit.setting()).collect();
+            let settings: Vec<_> = self.lacking_limits.iter().map(|limit| limit.setting()).collect();
             eprintln!(
                 "left out {} that more people could read here; to keep them private, import again with {}; \
                  for an archive that no relay serves, add --include-private",
@@ -171,7 +169,6 @@ impl Report {
         }
     }
 
-    /// Returns `true` if a line had no valid event.
     pub(super) fn has_invalid(&self) -> bool {
         self.counts.invalid > 0
     }
@@ -210,8 +207,8 @@ impl Report {
         rows.push(("private".to_owned(), self.counts.private));
         rows.push(("invalid".to_owned(), self.counts.invalid));
         rows.push(("failed".to_owned(), self.counts.failed));
-        // Rows with a count of 0 are left out, except for these two.
-        output::counts(rows, &["read", "stored"])?;
+        let shown_even_if_zero = ["read", "stored"];
+        output::counts(rows, &shown_even_if_zero)?;
 
         if interrupted {
             output::line("stopped early; stored events are kept")?;
@@ -257,15 +254,15 @@ impl ImportObserver for Report {
             return self.refused(source, line, reason).map(|()| None);
         }
 
-        let entry = |is_skipped| Entry {
+        let entry = |is_skipped| SpoolEntry {
             source: source.to_string(),
             line,
             is_skipped,
         };
         match self.gate.admit(source, Arc::clone(&event), privacy) {
-            Fate::Store(event) => return Ok(Some(event)),
-            Fate::Wait(event) => self.spool.push(&entry(false), &event)?,
-            Fate::Skip(limit) => {
+            ImportDecision::Store(event) => return Ok(Some(event)),
+            ImportDecision::Wait(event) => self.spool.push(&entry(false), &event)?,
+            ImportDecision::Skip(limit) => {
                 self.skipped(source, line, limit)?;
                 if event.kind() == kind::DELETION {
                     self.spool.push(&entry(true), &event)?;

@@ -20,23 +20,23 @@ use serde::{Deserialize, Serialize};
 use super::report::Report;
 
 /// The most events of one commit, and the most ids of one query.
-const AT_ONCE: usize = 500;
+const BATCH_SIZE: usize = 500;
 
 /// The place of a waiting event in its file.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Entry {
+pub(super) struct SpoolEntry {
     pub(super) source: String,
     pub(super) line: u64,
     /// True for a deletion request that is left out. It waits to be sealed (RELAY-280).
     pub(super) is_skipped: bool,
 }
 
-/// Has two lines for each event: its `Entry`, and its JSON.
+/// Has two lines for each event: its `SpoolEntry`, and its JSON.
 #[derive(Default)]
 pub(super) struct Spool(Option<BufWriter<File>>);
 
 impl Spool {
-    pub(super) fn push(&mut self, entry: &Entry, event: &Event) -> io::Result<()> {
+    pub(super) fn push(&mut self, entry: &SpoolEntry, event: &Event) -> io::Result<()> {
         let file = match &mut self.0 {
             Some(file) => file,
             none => none.insert(BufWriter::new(tempfile::tempfile()?)),
@@ -47,7 +47,7 @@ impl Spool {
 }
 
 /// Reads the file of a `Spool` from its start.
-fn read(file: &mut File) -> io::Result<impl Iterator<Item = anyhow::Result<(Entry, Event)>>> {
+fn read(file: &mut File) -> io::Result<impl Iterator<Item = anyhow::Result<(SpoolEntry, Event)>>> {
     file.rewind()?;
     let mut lines = BufReader::new(file).split(b'\n');
     let pairs = std::iter::from_fn(move || lines.next().zip(lines.next()));
@@ -59,15 +59,19 @@ fn read(file: &mut File) -> io::Result<impl Iterator<Item = anyhow::Result<(Entr
     }))
 }
 
-/// Stores the waiting events that are not private. `start` is the offset at which the store's log ended before the import.
-pub(super) async fn finish(store: &dyn EventStore, report: &mut Report, start: i64) -> anyhow::Result<()> {
+/// Stores the waiting events that are not private.
+pub(super) async fn finish(
+    store: &dyn EventStore,
+    report: &mut Report,
+    offset_before_import: i64,
+) -> anyhow::Result<()> {
     let Some(file) = report.spool.0.take() else {
         return Ok(());
     };
     let mut file = file.into_inner()?;
     if report.gate.may_have_private_events() {
         let events = read(&mut file)?.map(|waiting| Ok(waiting?.1));
-        report.gate.trace_answers(events)?;
+        report.gate.trace_replies(events)?;
     }
 
     let mut entries = Vec::new();
@@ -91,13 +95,13 @@ pub(super) async fn finish(store: &dyn EventStore, report: &mut Report, start: i
                 store_sealed(store, &event).await?;
             }
         }
-        if events.len() >= AT_ONCE {
+        if events.len() >= BATCH_SIZE {
             insert(store, report, &mut entries, &mut events).await?;
         }
     }
     insert(store, report, &mut entries, &mut events).await?;
 
-    let removed = remove_answers(store, report.gate.private_ids(), start).await?;
+    let removed = remove_replies(store, report.gate.private_ids(), offset_before_import).await?;
     report.taken_back(removed);
     Ok(())
 }
@@ -106,11 +110,11 @@ pub(super) async fn finish(store: &dyn EventStore, report: &mut Report, start: i
 async fn insert(
     store: &dyn EventStore,
     report: &mut Report,
-    entries: &mut Vec<Entry>,
+    entries: &mut Vec<SpoolEntry>,
     events: &mut Vec<Arc<Event>>,
 ) -> anyhow::Result<()> {
     let outcomes = store.insert_batch(std::mem::take(events)).await;
-    for (Entry { source, line, .. }, outcome) in entries.drain(..).zip(outcomes) {
+    for (SpoolEntry { source, line, .. }, outcome) in entries.drain(..).zip(outcomes) {
         report.inserted(&source, line, &outcome)?;
         if let Outcome::Failed(reason) = outcome {
             bail!("{source}:{line}: cannot store the event: {reason}");
@@ -119,19 +123,19 @@ async fn insert(
     Ok(())
 }
 
-/// Removes the answers to private events that this import stored before it met those events, and returns their number.
-/// Deletion requests are stored again, sealed.
-async fn remove_answers(
+/// Removes the replies to private events that this import stored before it met those events, and
+/// returns their number. Deletion requests are stored again, sealed.
+async fn remove_replies(
     store: &dyn EventStore,
     mut parents: Vec<EventId>,
-    start: i64,
+    offset_before_import: i64,
 ) -> anyhow::Result<u64> {
     let mut removed = 0;
     while !parents.is_empty() {
-        let ids = parents.split_off(parents.len().saturating_sub(AT_ONCE));
+        let ids = parents.split_off(parents.len().saturating_sub(BATCH_SIZE));
         let filters = ['e', 'E'].map(|name| Filter::default().tag(name, ids.iter().map(ToString::to_string)));
         let mut pager = Pager::unbudgeted(Query::new(filters));
-        let mut answers = Vec::new();
+        let mut replies = Vec::new();
         let mut requests = Vec::new();
         let read_page = |query| audience::page(store, query, Reaches::default());
         while let Some(page) = pager.read(read_page).await? {
@@ -139,22 +143,22 @@ async fn remove_answers(
                 .events
                 .into_iter()
                 .zip(page.offsets)
-                .filter(|(_, offset)| *offset > start);
+                .filter(|(_, offset)| *offset > offset_before_import);
             let events = new.flat_map(|(json, _)| Event::from_canonical(json));
-            let is_answer = |event: &Event| audience::targets([event]).ids.iter().any(|id| ids.contains(id));
-            for answer in events.filter(|event| is_answer(event) && !sealed::is_sealed(event)) {
-                answers.push(answer.id());
-                if answer.kind() == kind::DELETION {
-                    requests.push(answer);
+            let is_reply = |event: &Event| audience::targets([event]).ids.iter().any(|id| ids.contains(id));
+            for reply in events.filter(|event| is_reply(event) && !sealed::is_sealed(event)) {
+                replies.push(reply.id());
+                if reply.kind() == kind::DELETION {
+                    requests.push(reply);
                 }
             }
         }
 
-        if !answers.is_empty() {
+        if !replies.is_empty() {
             removed += store
-                .delete([Filter::default().ids(answers.iter().copied())].into())
+                .delete([Filter::default().ids(replies.iter().copied())].into())
                 .await?;
-            parents.extend(answers);
+            parents.extend(replies);
         }
         for request in requests {
             store_sealed(store, &request).await?;

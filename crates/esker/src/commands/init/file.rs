@@ -1,7 +1,7 @@
 //! Writes the configuration file, and never loses an existing one (RELAY-71).
 //!
-//! `WholeFile` gives a file its name only when `finish` is called, so that nobody sees it half written. The second
-//! argument of `WholeFile::create` says whether it may overwrite an existing file.
+//! [`WholeFile`] gives a file its name only when it is finished, so that nobody sees it half
+//! written.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Context as _, anyhow};
 use esker_support::whole::WholeFile;
 
-use super::shown;
+use super::printable_path;
 use crate::{exit::Usage, system};
 
 /// The mode of a new file. The relay's systemd service runs as a dynamic user, so the file must be readable by all,
@@ -32,9 +32,11 @@ pub(super) fn is_public(path: &Path) -> bool {
 pub(super) fn exists(path: &Path) -> anyhow::Result<bool> {
     match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Ok(found) if !found.is_file() => {
-            Err(Usage(format!("{} is not a file; choose one with --config", shown(path))).into())
-        }
+        Ok(found) if !found.is_file() => Err(Usage(format!(
+            "{} is not a file; choose one with --config",
+            printable_path(path)
+        ))
+        .into()),
         _ => open(path).map(|_| true),
     }
 }
@@ -55,9 +57,16 @@ pub(super) fn replace(path: &Path, text: &str, has_password: bool) -> anyhow::Re
         system::set_mode(&file, mode).map_err(|error| unwritable(path, &error))?;
     }
     let backup = back_up(path, mode)?;
-    WholeFile::create(path, true)
+    let overwrite = true;
+    WholeFile::create(path, overwrite)
         .and_then(|(whole, mut file)| file.write_all(text.as_bytes()).and_then(|()| whole.finish()))
-        .with_context(|| format!("cannot write {}; restore it from {}", shown(path), shown(&backup)))?;
+        .with_context(|| {
+            format!(
+                "cannot write {}; restore it from {}",
+                printable_path(path),
+                printable_path(&backup)
+            )
+        })?;
     Ok(backup)
 }
 
@@ -86,7 +95,8 @@ fn write_new(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     if path.symlink_metadata().is_ok() {
         return Err(io::ErrorKind::AlreadyExists.into());
     }
-    let (whole, mut file) = WholeFile::create(path, false)?;
+    let overwrite = false;
+    let (whole, mut file) = WholeFile::create(path, overwrite)?;
     system::set_mode(&file, mode)?;
     file.write_all(content)?;
     whole.finish()
@@ -97,5 +107,5 @@ fn unwritable(path: &Path, error: &io::Error) -> anyhow::Error {
         io::ErrorKind::PermissionDenied => "; use sudo, or choose another file with --config",
         _ => "",
     };
-    anyhow!("cannot write {}: {error}{remedy}", shown(path))
+    anyhow!("cannot write {}: {error}{remedy}", printable_path(path))
 }

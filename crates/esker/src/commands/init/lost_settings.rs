@@ -11,7 +11,6 @@ pub(super) struct LostSettings {
 }
 
 impl LostSettings {
-    /// Compares the keys that the old file sets explicitly (`Config::chosen`) with those of the new file.
     pub(super) fn between(old: &Config, new: &Config) -> Self {
         let (mut changed, dropped): (Vec<_>, _) = old
             .chosen()

@@ -1,6 +1,4 @@
-//! The questions of `init`. Without a terminal, a missing answer is an error that names its flag.
-//!
-//! A parameter `known` is the value in the existing configuration file, or empty. It is the default answer.
+//! The questions of `init`. Without a terminal, a missing value is an error that names its flag.
 
 use std::{
     io::{self, IsTerminal as _, Write as _},
@@ -10,15 +8,19 @@ use std::{
 use clap::ValueEnum as _;
 use esker_nostr::PublicKey;
 
-use super::{LostSettings, Purpose, shown, start_service};
+use super::{
+    LostSettings, Purpose,
+    arguments::{parse_key, parse_keys, parse_url},
+    printable_path, start_service,
+};
 use crate::{exit::Usage, output::printable, public_url::PublicUrl, secrets::Stderr};
 
-/// Succeeds if the user agrees to replace the configuration file. `losses` has the settings that would be lost.
+/// Succeeds if the user agrees to replace the configuration file.
 pub(super) fn confirm_replacing(path: &Path, losses: &LostSettings) -> anyhow::Result<()> {
     let mut effect =
         "A new file keeps its `store`, `listen`, `[tls]` and `[media]`, and a copy of the old one stays beside it.".to_owned();
     effect.extend(losses.sentences().map(|sentence| format!(" {sentence}")));
-    let path = shown(path);
+    let path = printable_path(path);
     if !has_terminal() {
         return Err(Usage(format!("{path} exists; pass --replace to replace it. {effect}")).into());
     }
@@ -43,20 +45,28 @@ pub(super) fn purpose() -> anyhow::Result<Purpose> {
     for purpose in purposes {
         eprintln!("  {:11} {}", purpose.name(), purpose.summary());
     }
-    ask("Purpose", "", |answer| {
-        Purpose::from_str(answer, true).map_err(|_| format!("type one of {names}"))
+    ask("Purpose", "", |input| {
+        Purpose::from_str(input, true).map_err(|_| format!("type one of {names}"))
     })
 }
 
-/// Asks for the relay's public URL.
-pub(super) fn url(known: &str) -> anyhow::Result<PublicUrl> {
+pub(super) fn url(existing_value: &str) -> anyhow::Result<PublicUrl> {
     let question = "Public URL, such as wss://relay.example.com";
-    required(question, known, "--url wss://relay.example.com", super::url)
+    required(
+        question,
+        existing_value,
+        "--url wss://relay.example.com",
+        parse_url,
+    )
 }
 
-/// Asks for the operator's public key.
-pub(super) fn operator(known: &str) -> anyhow::Result<PublicKey> {
-    required("Your public key (npub1…)", known, "--operator npub1…", super::key)
+pub(super) fn operator(existing_value: &str) -> anyhow::Result<PublicKey> {
+    required(
+        "Your public key (npub1…)",
+        existing_value,
+        "--operator npub1…",
+        parse_key,
+    )
 }
 
 /// Asks for the keys of a family relay's other members. Without a terminal, there are none.
@@ -67,12 +77,12 @@ pub(super) fn members() -> anyhow::Result<Vec<PublicKey>> {
     ask(
         "The others' public keys, or Enter to add them later",
         "",
-        super::keys,
+        parse_keys,
     )
 }
 
-pub(super) fn name(known: &str) -> anyhow::Result<String> {
-    ask("The relay's name", known, |answer| Ok(answer.to_owned()))
+pub(super) fn name(existing_value: &str) -> anyhow::Result<String> {
+    ask("The relay's name", existing_value, |input| Ok(input.to_owned()))
 }
 
 /// Asks for consent to the certificate authority's terms. If another program has the port, it is probably the relay's
@@ -106,36 +116,34 @@ pub(super) fn explain_by_link() {
     );
 }
 
-/// Asks whether to set `media.by_link = "all"`, which `explain_by_link` describes.
 pub(super) fn by_link() -> anyhow::Result<bool> {
     agrees("Let anyone with the link read a file? (y/n)", "n")
 }
 
-/// Asks whether to start the relay's service with the new file.
 pub(super) fn start() -> anyhow::Result<bool> {
     agrees("Start the relay with it now? (y/n)", "y")
 }
 
 fn agrees(question: &str, default: &str) -> anyhow::Result<bool> {
-    ask(question, default, |answer| {
-        Ok(["y", "yes"].contains(&answer.to_lowercase().as_str()))
+    ask(question, default, |input| {
+        Ok(["y", "yes"].contains(&input.to_lowercase().as_str()))
     })
 }
 
-/// Asks for a value that must be given. Without a terminal, it takes `known`, or names `flag` in the error.
+/// Asks for a value that must be given. Without a terminal, it takes `existing_value`, or names `flag` in the error.
 fn required<T>(
     question: &str,
-    known: &str,
+    existing_value: &str,
     flag: &str,
     parse: fn(&str) -> Result<T, String>,
 ) -> anyhow::Result<T> {
     if has_terminal() {
-        return ask(question, known, parse);
+        return ask(question, existing_value, parse);
     }
-    parse(known).map_err(|_| Usage(format!("an argument is missing: {flag}")).into())
+    parse(existing_value).map_err(|_| Usage(format!("an argument is missing: {flag}")).into())
 }
 
-/// Asks until the answer is valid. An empty answer means `default`.
+/// Asks until the input is valid. An empty input means `default`.
 fn ask<T>(question: &str, default: &str, parse: impl Fn(&str) -> Result<T, String>) -> anyhow::Result<T> {
     let prompt = match default {
         "" => format!("{question}: "),
@@ -150,12 +158,12 @@ fn ask<T>(question: &str, default: &str, parse: impl Fn(&str) -> Result<T, Strin
             return Err(Usage("the input has ended; nothing was written".into()).into());
         }
 
-        let answer = match line.trim() {
+        let input = match line.trim() {
             "" => default,
             typed => typed,
         };
-        match parse(answer) {
-            Ok(answer) => return Ok(answer),
+        match parse(input) {
+            Ok(input) => return Ok(input),
             Err(why) => eprintln!("  {}", printable(&why)),
         }
     }

@@ -1,16 +1,19 @@
 //! The purposes of a relay, and the configuration for each. `docs/relay/recipes.md` shows the same.
 //!
-//! `esker init` collects the operator's choices in a `Recipe`, and writes a configuration file from it. `before` is
-//! always the configuration of the file that is replaced, with the command-line flags applied. A configuration key is
-//! *chosen* if the user has set it there, so that it does not have its default. `before.origins` records where such
-//! keys were set.
+//! `esker init` collects the operator's choices in a [`Recipe`], and writes a configuration file
+//! from it.
 
 use std::net::SocketAddr;
 
 use esker_coord::Location;
 use esker_nostr::{PublicKey, nip19::npub, text::printable_json};
 
-use crate::{commands::admin::reachable, config::Config, location, public_url::PublicUrl};
+use crate::{
+    commands::admin::reachable,
+    config::{Config, ListedKey},
+    location,
+    public_url::PublicUrl,
+};
 
 /// The keys that a new file takes over from the one that it replaces.
 const INHERITED_KEYS: [&str; 7] = [
@@ -51,8 +54,7 @@ pub(super) struct Recipe {
     pub(super) acme: bool,
     /// True if the operator has chosen `media.by_link = "all"`.
     pub(super) shares_files_by_link: bool,
-    /// True if the operator answers questions on a terminal.
-    pub(super) is_asked: bool,
+    pub(super) is_interactive: bool,
 }
 
 impl Purpose {
@@ -168,7 +170,7 @@ impl Recipe {
     /// choice of `media.enabled` is kept.
     fn turns_media_on(&self, before: &Config) -> bool {
         let is_new = !before.chosen().any(|key| key == "media.enabled");
-        self.purpose.has_members() && is_file(&before.store) && is_new && cfg!(feature = "media")
+        self.purpose.has_members() && is_sqlite_file(&before.store) && is_new && cfg!(feature = "media")
     }
 
     /// The new lines of `[media]`.
@@ -179,7 +181,6 @@ impl Recipe {
         }
         if self.needs_by_link_choice(before) {
             lines += "# Let anyone with the link read a file. Otherwise pictures show only in clients that sign in for them.\n";
-            // If the operator has not agreed, the line is written commented out.
             if !self.shares_files_by_link {
                 lines += "# ";
             }
@@ -211,9 +212,8 @@ impl Recipe {
         text += &assignment("pubkey", &npub(self.operator));
 
         // The former `[tls]` is kept only if it suits the new URL.
-        // `can_be_ordered` is true if a certificate authority could issue a certificate for the URL.
         let suits_url = if before.tls.acme {
-            self.url.can_be_ordered()
+            self.url.allows_acme()
         } else {
             self.url.is_encrypted
         };
@@ -226,7 +226,7 @@ impl Recipe {
             text += &if origins.proxy_trusted.is_chosen() {
                 assignment("trusted", &before.proxy.trusted.text)
             } else {
-                // Assume a proxy on this machine. `reachable` turns `0.0.0.0` or `::` into the loopback address.
+                // Assume a proxy on this machine.
                 assignment("trusted", &reachable(listen).ip().to_string())
             };
             if origins.proxy_header.is_chosen() {
@@ -245,7 +245,7 @@ impl Recipe {
 
         text += &section(before, "media", &self.media_lines(before), &[]);
 
-        if is_file(store) {
+        if is_sqlite_file(store) {
             text += "\n[backup]\n# Keep three daily backups beside the store. Copy them to another machine too.\nenabled = true\n";
         }
 
@@ -276,8 +276,7 @@ impl Recipe {
     }
 }
 
-/// True if the store's URL names a SQLite file.
-fn is_file(store: &str) -> bool {
+fn is_sqlite_file(store: &str) -> bool {
     matches!(location::parse(store), Ok(Location::Sqlite { .. }))
 }
 
@@ -285,8 +284,7 @@ fn is_file(store: &str) -> bool {
 /// Returns an empty text if the section has no line.
 fn section(before: &Config, name: &str, lines: &str, replaced: &[&str]) -> String {
     let mut text = lines.to_owned();
-    // `listed` has every key, as `section.key`. `origin` is `None` for a key that has its default.
-    for (key, value, origin) in before.listed() {
+    for ListedKey { key, value, origin } in before.listed() {
         if let Some(key) = key
             .strip_prefix(&format!("{name}."))
             .filter(|key| origin.is_some() && !replaced.contains(key))

@@ -1,7 +1,4 @@
 //! Starts the package's service with its new configuration, and gets a link to sign in (RELAY-136).
-//!
-//! `esker init` calls this after it has written `/etc/esker.toml`. *The package* is Esker's system package, whose
-//! systemd service is named `esker`. The link signs the operator in to the relay's admin console.
 
 use std::{
     io::ErrorKind,

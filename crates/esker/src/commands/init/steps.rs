@@ -31,7 +31,6 @@ pub(super) fn text(
     let url = &recipe.url;
     let mut steps = Vec::new();
 
-    // Make the relay reachable.
     let has_tls = state.config.tls.is_on();
     if has_tls && !state.is_running {
         steps.extend(tls_steps(state.config, url));
@@ -114,7 +113,7 @@ pub(super) fn text(
 fn tls_steps(config: &Config, url: &PublicUrl) -> Vec<String> {
     let mut steps = Vec::new();
     if config.tls.acme {
-        // `chosen` lists the keys that the user has set. The host name is checked only for the default authority.
+        // The host name is checked only for the default authority.
         let has_own_authority = config.chosen().any(|key| key == "tls.acme_directory");
         if !has_own_authority
             && let Some(remedy) = acme_checks::check_name(url).and_then(|finding| finding.remedy)

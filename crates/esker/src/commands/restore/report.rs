@@ -1,15 +1,7 @@
-//! Prints the report of `esker restore`: what it has carried over, and what is lost. The command has two modes.
+//! Prints the report of a restore or a merge: what it has carried over, and what is lost.
 //!
-//! - A *restore* replaces the store with a backup. It *carries over* the decisions, such as bans, that the previous
-//!   store has recorded since the backup. The store's counters (log offsets, and the fencing tokens of locks) then
-//!   *jump ahead*, so that no value is used twice.
-//! - A *merge* keeps the store, and adds the events that it lacks from a backup, the *source*.
-//!
-//! A *grant* is a membership or a role. Grants from after the backup are carried over only with `--with-grants`. A
-//! *room* is a NIP-29 group. The *quarantine* keeps the events that a ban hides.
-//!
-//! The report goes to standard output, and its warnings to standard error. The exit status is `Exit::Partly` if
-//! something was damaged, unreadable or withheld.
+//! The report goes to standard output, and its warnings to standard error. The exit status is
+//! [`Exit::Partly`] if something was damaged, unreadable or withheld.
 
 use std::collections::BTreeMap;
 
@@ -26,10 +18,9 @@ use crate::{
     package, table,
 };
 
-/// The most problems that are printed.
 const MAX_PROBLEMS_SHOWN: usize = 5;
 
-/// The most keys that are named in the list of later members. `--json` lists all of them.
+/// `--json` lists all of them.
 const MAX_NAMES_SHOWN: usize = 50;
 
 const DRY_RUN: &str = "dry run: nothing was changed; this would be the result";
@@ -134,12 +125,9 @@ fn grant_lines(grants: &LaterGrants) -> Vec<String> {
     lines
 }
 
-/// Prints the report of a merge. `files` is the number of uploaded files that it has brought back.
-///
-/// `merged.merged` counts the events that have come back, and `merged.state` reports on everything other than events.
 pub(super) fn print_merge(
     merged: &Merged,
-    files: u64,
+    restored_files: u64,
     problems: &[String],
     config: &Config,
     mode: RestoreMode,
@@ -147,7 +135,7 @@ pub(super) fn print_merge(
 ) -> anyhow::Result<Exit> {
     if in_json {
         let mut report = serde_json::to_value(merged)?;
-        report["files"] = files.into();
+        report["files"] = restored_files.into();
         report["carried_over"] = counts_to_json(&merged.state.kept);
         report["lost"] = counts_to_json(&merged.state.lost);
         report["grants"] = json!(merged.state.grants);
@@ -159,7 +147,7 @@ pub(super) fn print_merge(
         }
         output::line(format_args!(
             "brought back {}",
-            events_and_files(merged.merged, files)
+            events_and_files(merged.merged, restored_files)
         ))?;
         omission_lines(merged).into_iter().try_for_each(output::line)?;
         state_lines(&merged.state, "also left out:")
@@ -167,7 +155,6 @@ pub(super) fn print_merge(
             .try_for_each(output::line)?;
     }
 
-    // A reply is held, or hidden, until its missing parent arrives, because the parent may be in a private room.
     if let Some(note) = crate::commands::room::replies::held_note(merged.held) {
         eprintln!("{note}");
     }
@@ -201,7 +188,6 @@ pub(super) fn print_merge(
     Ok(if is_complete { Exit::Done } else { Exit::Partly })
 }
 
-/// Prints the report of a restore.
 pub(super) fn print_restore(
     report: &RestoreReport,
     config: &Config,
@@ -211,7 +197,7 @@ pub(super) fn print_restore(
     if in_json {
         output::line(json!({
             "events": report.events,
-            "previous": report.aside,
+            "previous": report.previous_path,
             "carried_over": report.carried.as_ref().map(|carried| counts_to_json(&carried.kept)),
             "lost": report.carried.as_ref().map(|carried| counts_to_json(&carried.lost)),
             "grants": report.carried.as_ref().map(|carried| &carried.grants),
@@ -229,13 +215,12 @@ pub(super) fn print_restore(
     for problem in report.problems.iter().take(MAX_PROBLEMS_SHOWN) {
         eprintln!("warning: {}", printable(problem));
     }
-    if let Some(reason) = &report.unreadable {
+    if let Some(reason) = &report.carry_over_error {
         eprintln!(
             "warning: cannot use the previous store: {}",
             printable(&with_sources(reason))
         );
     }
-    // Warn if nothing was carried over, unless the store has only jobs, and thus no bans or deletions.
     if report.carried.is_none() && !report.has_only_jobs {
         eprintln!(
             "warning: bans, deletions, requests to vanish and withdrawn rights since the backup are undone; repeat those that you \
@@ -245,12 +230,11 @@ pub(super) fn print_restore(
     warn_of_access(&report.missing_access);
 
     let is_complete = report.problems.is_empty()
-        && report.unreadable.is_none()
+        && report.carry_over_error.is_none()
         && report.carried.as_ref().is_none_or(|carried| !carried.has_damage);
     Ok(if is_complete { Exit::Done } else { Exit::Partly })
 }
 
-/// The text of a restore's report. `report.aside` is the path to which the previous store was moved.
 fn restore_lines(report: &RestoreReport, config: &Config) -> Vec<String> {
     let restored = report.events.map_or_else(
         || "the store is restored".to_owned(),
@@ -267,22 +251,26 @@ fn restore_lines(report: &RestoreReport, config: &Config) -> Vec<String> {
     }
     lines.push("jobs and streams, if any, are as they were at the time of the backup".to_owned());
 
-    if let Some(aside) = report.aside.as_ref().map(|aside| aside.to_string_lossy()) {
+    if let Some(previous_path) = report
+        .previous_path
+        .as_ref()
+        .map(|previous_path| previous_path.to_string_lossy())
+    {
         lines.push(format!(
             "the previous store is now {}; delete it when all is well",
-            printable(&aside)
+            printable(&previous_path)
         ));
         if let Some(carried) = &report.carried {
-            lines.extend(merge_advice(carried, &aside, config));
+            lines.extend(merge_advice(carried, &previous_path, config));
         }
     }
     lines
 }
 
-/// The commands that bring back what only the previous store has. That store is now the file `aside`.
-fn merge_advice(carried: &Carried, aside: &str, config: &Config) -> Vec<String> {
+/// The commands that bring back what only the previous store has.
+fn merge_advice(carried: &Carried, previous_path: &str, config: &Config) -> Vec<String> {
     let advice = |what: &str, flags: &str| {
-        let arguments = format!("restore {flags} {}", package::quoted(aside));
+        let arguments = format!("restore {flags} {}", package::quoted(previous_path));
         let command = package::command(config.file(), &arguments);
         format!("to bring back its later {what}, run `{}`", printable(&command))
     };

@@ -3,9 +3,8 @@
 //! The group is first downloaded into a temporary store. Its events enter the relay's store only after the room that
 //! guards them exists there, so a private group is never readable by others.
 //!
-//! A group's *lists* are the events in which its relay describes its metadata, admins and members. An *answer* is a
-//! reply or a reaction, which may name only its parent and not the group. An event is *held back*, and not copied, if
-//! its author had no right to send it to the group.
+//! A reply or a reaction may name only its parent and not the group. An event is *held back*, and
+//! not copied, if its author had no right to send it to the group.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -52,7 +51,6 @@ pub(super) struct MoveIn {
     include_private: bool,
 }
 
-/// Runs the command.
 pub(super) async fn run(context: &Context, args: &MoveIn) -> anyhow::Result<Exit> {
     check_url(&args.url)?;
     if !context.config.rooms.enabled {
@@ -65,44 +63,41 @@ pub(super) async fn run(context: &Context, args: &MoveIn) -> anyhow::Result<Exit
         query_budget: std::time::Duration::from_hours(24),
         ..Default::default()
     };
-    // The temporary store: the target of the download, and the source of the copy.
-    let source: Arc<dyn EventStore> = Arc::new(SqliteStore::open(
+    let downloaded: Arc<dyn EventStore> = Arc::new(SqliteStore::open(
         &folder.path().join("room.db"),
         options,
         SqliteSettings::small(),
     )?);
 
     let moved = async {
-        let Some(has_all_answers) = context
-            .unless_interrupted(download(&source, args, keys.clone()))
+        let Some(has_all_replies) = context
+            .unless_interrupted(download(&downloaded, args, keys.clone()))
             .await?
         else {
             return Ok(Exit::Interrupted);
         };
-        let needs_limit = keys.is_some() && !args.include_private && is_closed(&*source, args).await?;
+        let needs_limit = keys.is_some() && !args.include_private && is_closed(&*downloaded, args).await?;
         let check_readers = |relay: &Administration| {
             anyhow::ensure!(!needs_limit || relay.limits_readers(), WOULD_PUBLISH);
             Ok(())
         };
 
-        // If the relay has no store yet, `access_after` first tries the move in memory, so that a refused move
-        // creates no store.
+        // A refused move must create no store.
         let trial = async |empty: &Administration| {
             check_readers(empty)?;
-            try_move(empty, &*source, args).await
+            try_move(empty, &*downloaded, args).await
         };
-        let access = administration::access_after(&context.config, trial).await?;
+        let access = administration::access_after_trial(&context.config, trial).await?;
         let mut held_back = 0;
         let exit = administration::run(context, access, async |settings| {
             check_readers(&settings.relay)?;
-            held_back = copy(settings, &*source, args).await?;
+            held_back = copy(settings, &*downloaded, args).await?;
             Ok(())
         })
         .await?;
 
-        // The move is only partly done if answers may be missing, or if events were held back.
         if held_back == 0 {
-            return Ok(if has_all_answers { exit } else { Exit::Partly });
+            return Ok(if has_all_replies { exit } else { Exit::Partly });
         }
         eprintln!(
             "held back {} whose authors were no members, or no moderators; to copy these too, add --all",
@@ -112,7 +107,7 @@ pub(super) async fn run(context: &Context, args: &MoveIn) -> anyhow::Result<Exit
     };
 
     let moved = Box::pin(moved).await;
-    source.close().await;
+    downloaded.close().await;
     moved
 }
 
@@ -120,7 +115,7 @@ pub(super) async fn run(context: &Context, args: &MoveIn) -> anyhow::Result<Exit
 async fn is_closed(downloaded: &dyn EventStore, args: &MoveIn) -> anyhow::Result<bool> {
     for filter in Administration::filters_for_strangers(downloaded, &args.id).await? {
         let served: Arc<dyn EventStore> = Arc::new(MemoryStore::open(esker_events_api::Options::default()));
-        // A refusal of this random key is an answer, and not worth a warning.
+        // A refusal of this random key is expected, and not worth a warning.
         let probe = fetch(&served, args, Some(Keys::generate()), vec![filter.clone()]);
         let _may_be_refused = probe.with_subscriber(NoSubscriber::new()).await?;
         if served.count([filter].into()).await? == 0 {
@@ -132,10 +127,10 @@ async fn is_closed(downloaded: &dyn EventStore, args: &MoveIn) -> anyhow::Result
 
 /// Tries the move on an empty relay in memory. It copies only the group's lists, because the group's messages might
 /// not fit into memory.
-async fn try_move(relay: &Administration, source: &dyn EventStore, args: &MoveIn) -> anyhow::Result<()> {
+async fn try_move(relay: &Administration, downloaded: &dyn EventStore, args: &MoveIn) -> anyhow::Result<()> {
     // The first filter finds the lists, and the second the messages.
     let filters = Administration::filters_of_room(&args.id);
-    let found = source.query(filters[..1].into()).await?;
+    let found = downloaded.query(filters[..1].into()).await?;
     let events = found.into_iter().flat_map(Event::from_canonical);
     let lists = MemoryStore::open(esker_events_api::Options::default());
     lists.insert_batch(events.map(Arc::new).collect()).await;
@@ -145,10 +140,10 @@ async fn try_move(relay: &Administration, source: &dyn EventStore, args: &MoveIn
 }
 
 /// Moves the downloaded group in, and prints the result. Returns the number of events that were held back.
-async fn copy(settings: &Settings, source: &dyn EventStore, args: &MoveIn) -> anyhow::Result<u64> {
+async fn copy(settings: &Settings, downloaded: &dyn EventStore, args: &MoveIn) -> anyhow::Result<u64> {
     let moved = settings
         .relay
-        .move_in_with(source, &args.id, args.relay_key, args.takes_all)
+        .move_in_with(downloaded, &args.id, args.relay_key, args.takes_all)
         .await?;
 
     if settings.json {
@@ -167,11 +162,15 @@ async fn copy(settings: &Settings, source: &dyn EventStore, args: &MoveIn) -> an
 }
 
 /// Downloads the group. Returns `false` if replies and reactions without an `h` tag may be missing.
-async fn download(source: &Arc<dyn EventStore>, args: &MoveIn, keys: Option<Keys>) -> anyhow::Result<bool> {
+async fn download(
+    downloaded: &Arc<dyn EventStore>,
+    args: &MoveIn,
+    keys: Option<Keys>,
+) -> anyhow::Result<bool> {
     let hint =
         "nothing was moved; check the id, and note that a private group needs a member's key in --key-file";
     let fetched = fetch(
-        source,
+        downloaded,
         args,
         keys.clone(),
         Administration::filters_of_room(&args.id),
@@ -179,32 +178,32 @@ async fn download(source: &Arc<dyn EventStore>, args: &MoveIn, keys: Option<Keys
     .await?;
     fetched.map_err(|reason| anyhow!("{reason}; {hint}"))?;
 
-    // Replies and reactions may have answers of their own, so ask until no new event turns up.
-    // `asked` has the events whose answers were already requested.
-    let mut asked = HashSet::new();
+    // Replies and reactions may have replies of their own, so ask until no new event turns up.
+    let mut parents_asked_for = HashSet::new();
     loop {
-        let filters = Administration::filters_of_answers(&**source, &args.id, &mut asked).await?;
+        let filters =
+            Administration::filters_of_answers(&**downloaded, &args.id, &mut parents_asked_for).await?;
         if filters.is_empty() {
             return Ok(true);
         }
-        if let Err(reason) = fetch(source, args, keys.clone(), filters).await? {
+        if let Err(reason) = fetch(downloaded, args, keys.clone(), filters).await? {
             eprintln!("replies and reactions without an `h` tag may be missing: {reason}");
             return Ok(false);
         }
     }
 }
 
-/// Downloads the events that match the filters into `source`.
+/// Downloads the events that match the filters into `downloaded`.
 ///
 /// The inner error says why the other relay may not have sent all of them.
 async fn fetch(
-    source: &Arc<dyn EventStore>,
+    downloaded: &Arc<dyn EventStore>,
     args: &MoveIn,
     keys: Option<Keys>,
     filters: Vec<Filter>,
 ) -> anyhow::Result<Result<(), String>> {
     let connection = Connection::open(&args.url).await?;
-    let mut sync = Synchronisation::new(connection, Arc::clone(source), Direction::Down);
+    let mut sync = Synchronisation::new(connection, Arc::clone(downloaded), Direction::Down);
     if let Some(keys) = keys {
         sync = sync.authenticating(keys);
     }

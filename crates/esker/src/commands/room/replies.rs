@@ -1,8 +1,7 @@
 //! `esker room held`, `release` and `discard`: the replies that wait for a missing parent (RELAY-157).
 //!
-//! A reply belongs to the room of its parent. If the parent is missing and may belong to a private room, the relay
-//! *holds* the reply: it stores the reply, but shows it only to its author. An operator can release such replies to
-//! all readers, or delete them.
+//! A reply belongs to the room of its parent. An operator can release held replies to all readers,
+//! or delete them.
 
 use std::collections::BTreeSet;
 
@@ -54,8 +53,7 @@ pub(super) async fn list(settings: &Settings) -> anyhow::Result<()> {
         is_empty &= page.is_empty();
         for reply in &page {
             let parents: BTreeSet<_> = audience::parent_references(reply)
-                // A reference is a tag's name and value. The value is the parent's id or address.
-                .map(|(_, value)| value)
+                .map(|(_tag_name, id_or_address)| id_or_address)
                 .collect();
             if settings.json {
                 objects.push(json!({

@@ -1,13 +1,12 @@
 //! The values that a running relay uses, for its console (RELAY-64).
 //!
-//! SIGHUP reloads only some keys, so the values in force are a mix of the configuration at the start and the latest
-//! one. A *row* is a key's name, its value in TOML, and its origin (a file, a variable or a flag, or `None` for the
-//! default).
+//! SIGHUP reloads only some keys, so the values in force are a mix of the configuration at the
+//! start and the latest one.
 
 use esker_relay::Configured;
 
 use crate::{
-    config::{Config, is_reloaded},
+    config::{Config, ListedKey, is_reloaded},
     secrets,
 };
 
@@ -18,11 +17,11 @@ pub(super) fn values(started: &Config, latest: &Config) -> Vec<Configured> {
     let changed = started.differences(latest);
 
     let mut rows = latest.listed();
-    rows.retain(|(key, ..)| is_reloaded(&table_or_key(key)));
-    for (key, value, origin) in started
+    rows.retain(|row| is_reloaded(&table_or_key(&row.key)));
+    for ListedKey { key, value, origin } in started
         .listed()
         .into_iter()
-        .filter(|(key, ..)| !is_reloaded(&table_or_key(key)))
+        .filter(|row| !is_reloaded(&table_or_key(&row.key)))
     {
         let origin = if changed.contains(&&*table_or_key(&key)) {
             Some(format!(
@@ -32,13 +31,12 @@ pub(super) fn values(started: &Config, latest: &Config) -> Vec<Configured> {
         } else {
             origin
         };
-        rows.push((key, value, origin));
+        rows.push(ListedKey { key, value, origin });
     }
 
-    rows.sort_by(|(a, ..), (b, ..)| a.cmp(b));
-    let shown = |(key, value, origin): (String, String, _)| {
-        Configured::new(&key, without_secrets(&key, &value), origin)
-    };
+    rows.sort_by(|a, b| a.key.cmp(&b.key));
+    let shown =
+        |ListedKey { key, value, origin }| Configured::new(&key, without_secrets(&key, &value), origin);
     rows.into_iter().map(shown).collect()
 }
 

@@ -1,7 +1,4 @@
 //! Converts each `[[hook]]` of the configuration to a hook of the relay.
-//!
-//! A hook turns each stored event that matches a filter into a job, which runs a program, posts to a URL, or waits in
-//! a queue for the user's own workers.
 
 use std::time::Duration;
 
@@ -20,7 +17,6 @@ pub(crate) fn of(config: &Config, table: &sections::Hook) -> Hook {
         .ok()
         .and_then(|mut filters| filters.pop());
     let name = &table.name;
-    // `apply` lets the filter match the tags in `events.indexed_tags`.
     let filter = config.indexes().apply(parsed.unwrap_or_default());
     let hook = match (&table.exec, &table.url) {
         (Some(command), _) => Hook::program(name, filter, command),
@@ -38,8 +34,11 @@ pub(super) fn configured(config: &Config) -> Result<Vec<Hook>, Usage> {
     let hook = |table: &sections::Hook| {
         let keys = key_file::read_optional(table.key_file.as_deref());
         let keys = keys.map_err(|error| Usage(format!("hook.key_file: {error}")))?;
-        // `keys` is an `Option`, so this calls `signing` at most once.
-        Ok(keys.into_iter().fold(of(config, table), Hook::signing))
+        let hook = of(config, table);
+        Ok(match keys {
+            Some(keys) => hook.signing(keys),
+            None => hook,
+        })
     };
     config.hooks.iter().map(hook).collect()
 }

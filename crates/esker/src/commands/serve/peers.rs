@@ -1,8 +1,8 @@
 //! Finds the other processes on this machine that serve the same store, and how open each of them is (RELAY-151).
 //!
-//! A store is only as private as the most open relay that serves it. So each relay announces itself with a *mark*: a name
-//! in Linux's abstract socket namespace, which vanishes with its process ([`PortMark`]). The name has the store, the
-//! process id, the listening address and the [`Openness`]. Other systems have no marks, and get no warnings.
+//! A store is only as private as the most open relay that serves it. So each relay announces itself
+//! with a [`PortMark`], whose name has the store, the process id, the listening address and the
+//! [`Openness`]. Other systems than Linux have no marks, and get no warnings.
 
 use std::{
     hash::{DefaultHasher, Hasher as _},
@@ -48,7 +48,6 @@ impl Openness {
         }
     }
 
-    /// Returns `true` if strangers, who are the clients that are not allowed authors, may not write or may not read.
     fn is_private(self) -> bool {
         self < Self::Public
     }

@@ -1,8 +1,6 @@
 //! Converts the configuration to the relay's rules: who may write, which events are kept, and which relays are mirrored.
 //!
-//! `Rules` are the settings that SIGHUP reloads. A `Policy` is a check of incoming events that is fixed at the start.
-//! A *plugin* is an external program that makes such a check, and a *mirror* is another relay that is kept in sync
-//! with this one.
+//! [`Rules`] are the settings that SIGHUP reloads. Policies are fixed at the start.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,14 +22,12 @@ use crate::{
 /// The part of the configuration that can be reloaded.
 pub(crate) fn rules(config: &Config) -> Rules {
     let mut rules = Rules::default();
-    // `apply_to` copies the keys that map directly to a field of `Rules`.
     config.policy.apply_to(&mut rules);
     config.moderation.apply_to(&mut rules);
     config.personal.apply_to(&mut rules);
     config.members.apply_to(&mut rules);
     config.rooms.apply_to(&mut rules);
 
-    // The remaining keys need a conversion.
     rules.info = config.info();
     rules.operators.clone_from(&config.relay.operators);
     rules.lists = lists(config);
@@ -73,7 +69,6 @@ fn lifted(config: &Config) -> Vec<AccessLimit> {
     config.chosen().filter_map(limit).collect()
 }
 
-/// The groups of authors.
 pub(crate) fn groups(config: &Config) -> Vec<Group> {
     let group = |table: &sections::Group| Group {
         name: table.name.clone(),
@@ -97,7 +92,6 @@ pub(crate) fn groups(config: &Config) -> Vec<Group> {
     config.groups.iter().map(group).collect()
 }
 
-/// The rules for old events.
 pub(crate) fn retention(config: &Config) -> Retention {
     let rule = |table: &sections::Retention| Keep {
         days: table.days,
@@ -124,7 +118,6 @@ pub(super) fn mirrors(config: &Config) -> Result<Vec<Mirror>, Usage> {
             sections::Direction::Up => Direction::Up,
             sections::Direction::Both => Direction::Both,
         };
-        // One text parses to one filter. `apply` lets it match the additional tags that the store indexes.
         let mut filters = filters::parse(&[&table.filter]).expect("the check of the key has accepted it");
         let mut mirror = Mirror::new(&table.url, direction, config.indexes().apply(filters.remove(0)));
 
@@ -156,7 +149,6 @@ pub(super) fn mirrors(config: &Config) -> Result<Vec<Mirror>, Usage> {
     config.mirrors.iter().map(mirror).collect()
 }
 
-/// The lists of allowed and denied authors and kinds.
 fn lists(config: &Config) -> Lists {
     let policy = &config.policy;
     Lists {

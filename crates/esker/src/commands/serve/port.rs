@@ -1,11 +1,8 @@
 //! The port of `serve`. Several processes may listen on one address and share its connections, but only with the same store:
 //! otherwise half of the clients would see another relay.
 //!
-//! A process that listens also holds a *mark* ([`PortMark`]), whose name has the address and the store. A second process
-//! joins the port only if it finds that mark. Only Linux shares ports.
-//!
-//! A mark is a name in Linux's abstract socket namespace. Other processes can list it, and it vanishes with its
-//! process.
+//! A process that listens also holds a [`PortMark`], whose name has the address and the store. A
+//! second process joins the port only if it finds that mark. Only Linux shares ports.
 
 use std::{
     fs, io,

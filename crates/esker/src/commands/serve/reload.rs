@@ -1,9 +1,6 @@
 //! SIGHUP: a running relay reloads its configuration. Settings that need a restart keep their values.
 //!
-//! A store is only as private as the most open relay that serves it. So each relay holds a *mark*, a name that other
-//! processes on the machine can see until it is dropped. The mark names the store, and says how open the relay is to
-//! strangers. *Peers* are the other processes that serve the same store. A reload can change how open the relay is, and
-//! so replaces the mark.
+//! A reload can change how open the relay is, and so replaces its mark ([`peers`]).
 
 use std::net::SocketAddr;
 
@@ -15,22 +12,19 @@ use crate::{
     system::Hangups,
 };
 
-/// Starts a task that reloads the configuration at each SIGHUP, and that holds this relay's mark ([`peers`]).
-///
-/// `started` is the configuration at the start, and `sources` says where to read it again. `address` is the relay's
-/// listening address.
+/// Starts a task that reloads the configuration at each SIGHUP, and that holds this relay's mark.
 pub(super) fn on_hangup(
-    started: Config,
+    at_start: Config,
     sources: Sources,
     relay: Reloader,
     address: SocketAddr,
 ) -> anyhow::Result<()> {
     let mut hangups = Hangups::listen()?;
-    let mut mark = peers::mark(&started, address);
-    warn_of_peers(&started);
+    let mut mark = peers::mark(&at_start, address);
+    warn_of_peers(&at_start);
 
     tokio::spawn(async move {
-        let mut current = started.clone();
+        let mut current = at_start.clone();
         while hangups.recv().await.is_some() {
             let new = match Config::load(&sources) {
                 Ok(new) => new,
@@ -41,8 +35,7 @@ pub(super) fn on_hangup(
             };
 
             let mut new_rules = policies::rules(&new);
-            // The list of values in force, which the console shows.
-            new_rules.configured = effective::values(&started, &new);
+            new_rules.configured = effective::values(&at_start, &new);
             if let Err(error) = relay.update(|rules| *rules = new_rules).await {
                 let error = esker_coord::engine::with_sources(&error);
                 tracing::error!(%error, "cannot apply the new configuration; keeping the current one");
@@ -50,8 +43,8 @@ pub(super) fn on_hangup(
             }
 
             // The new mark must describe what is in force. A new `store` needs a restart, so the mark takes it from
-            // `started`. The settings for readers and writers have just been applied, so it takes those from `new`.
-            let mut announced = started.clone();
+            // `at_start`. The settings for readers and writers have just been applied, so it takes those from `new`.
+            let mut announced = at_start.clone();
             announced.policy.readers = new.policy.readers;
             announced.policy.writers = new.policy.writers;
             announced
@@ -61,7 +54,7 @@ pub(super) fn on_hangup(
             drop(std::mem::replace(&mut mark, peers::mark(&announced, address)));
             warn_of_peers(&announced);
 
-            report(&started, &current, &new);
+            report(&at_start, &current, &new);
             current = new;
         }
     });
@@ -76,16 +69,18 @@ fn warn_of_peers(config: &Config) {
     }
 }
 
-/// Logs the settings that this reload has changed since `before`, and those that differ from `started` but need a
-/// restart. `is_reloaded` is true for a setting that a reload applies.
-fn report(started: &Config, before: &Config, new: &Config) {
+/// Logs the settings that this reload has changed, and those that still need a restart.
+fn report(at_start: &Config, before: &Config, new: &Config) {
     let mut changed = before.differences(new);
     changed.retain(|name| is_reloaded(name));
-    let mut fixed = started.differences(new);
-    fixed.retain(|name| !is_reloaded(name));
+    let mut needing_restart = at_start.differences(new);
+    needing_restart.retain(|name| !is_reloaded(name));
 
     tracing::info!(changed = changed.join(", "), "the configuration was reloaded");
-    if !fixed.is_empty() {
-        tracing::warn!(unchanged = fixed.join(", "), "these changes need a restart");
+    if !needing_restart.is_empty() {
+        tracing::warn!(
+            unchanged = needing_restart.join(", "),
+            "these changes need a restart"
+        );
     }
 }

@@ -1,8 +1,7 @@
 //! `[tls]`: the certificates of the process's relays, and the ports for TLS and plain HTTP (RELAY-130).
 //!
-//! A process has a main relay and one more for each `[[host]]`, and all share these ports. `serve` calls `Tls::open`
-//! first, then `add` for each relay, and `Tls::serve` last. A certificate comes from files, or from an authority
-//! through ACME.
+//! All relays of the process share these ports. `serve` calls [`Tls::open`] first, then
+//! [`Tls::add`] for each relay, and [`Tls::serve`] last.
 
 use std::{
     io,
@@ -22,7 +21,6 @@ use crate::{config::Config, exit::Usage, outbound, store, system::Hangups};
 /// The TLS of a process. It has no ports if none is configured.
 #[derive(Default)]
 pub(super) struct Tls {
-    /// The port for TLS.
     encrypted: Option<Port>,
     /// The port for plain HTTP, which redirects browsers and answers the authority's challenges.
     plain: Option<Port>,
@@ -49,8 +47,7 @@ impl Tls {
             return Ok(Self::default());
         }
 
-        // Processes may share a port only if they serve the same store. `setting` completes the error message that
-        // says where to choose another port.
+        // Processes may share a port only if they serve the same store.
         let store = store::configured(main)?;
         let url = main.public_url().context("`[tls]` needs `relay.url`")?;
         let listen = async |address: &str| {
@@ -97,7 +94,7 @@ impl Tls {
         // A host with a `ws://` URL, such as an onion address, gets no certificate.
         let served = [main]
             .into_iter()
-            .chain(others.iter().copied().filter(|other| Self::serves(other)));
+            .chain(others.iter().copied().filter(|other| Self::has_wss_url(other)));
         let identities = served
             .map(identity)
             .collect::<Result<_, String>>()
@@ -111,8 +108,7 @@ impl Tls {
         })
     }
 
-    /// True if a relay's URL starts with `wss://`.
-    fn serves(config: &Config) -> bool {
+    fn has_wss_url(config: &Config) -> bool {
         config.public_url().is_some_and(|url| url.is_encrypted)
     }
 
@@ -138,8 +134,7 @@ impl Tls {
 
     /// Hands the ports to the server, and reloads the certificates on SIGHUP.
     ///
-    /// Returns the ports' *marks*, which the caller must keep while the server runs. A mark is a named socket that
-    /// tells other processes with the same store that they may share the port.
+    /// Returns the ports' marks, which the caller must keep while the server runs.
     pub(super) fn serve(self, server: &mut Server) -> anyhow::Result<impl Sized + use<>> {
         let Some(encrypted) = self.encrypted else {
             return Ok(None);

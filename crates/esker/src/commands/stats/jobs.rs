@@ -1,5 +1,4 @@
-//! `esker stats` on a job database: a store that has queues, streams, locks and schedules, but no relay's events
-//! (RELAY-150).
+//! `esker stats` on a job database (RELAY-150).
 
 use esker_db_sqlite::Database;
 use esker_events_api::Stats;

@@ -1,7 +1,7 @@
 //! The progress of a synchronisation, and its figures at the end.
 //!
-//! The *figures* are the counts of events. "The relay" is the other side, and "here" is the local store. An event is
-//! *refused* by the other relay, or *declined* ("held back") by this side's own rules. `Status` groups both by the
+//! "The relay" is the other side, and "here" is the local store. An event is *refused* by the other
+//! relay, or *declined* ("held back") by this side's own rules. [`Status`] groups both by the
 //! prefix of their reasons, with one example for each prefix.
 
 use std::{
@@ -26,13 +26,20 @@ pub(super) fn is_complete(status: &Status) -> bool {
             .all(|reason| reason == DECLINED_AS_PERSONAL)
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ending {
+    Finished,
+    Interrupted,
+    Failed,
+}
+
 /// Shows the progress on a terminal, and the list of a dry run.
 pub(super) struct Report {
-    /// True if the output is JSON.
     json: bool,
     bar: ProgressBar,
-    /// The number of events that a dry run has listed as missing: first here, and second at the other relay.
-    missing: [AtomicU64; 2],
+    /// The events that a dry run has listed.
+    missing_here: AtomicU64,
+    missing_there: AtomicU64,
 }
 
 impl Report {
@@ -40,7 +47,8 @@ impl Report {
         Self {
             json,
             bar: progress::count(None, json),
-            missing: [const { AtomicU64::new(0) }; 2],
+            missing_here: AtomicU64::new(0),
+            missing_there: AtomicU64::new(0),
         }
     }
 
@@ -54,7 +62,12 @@ impl Report {
             }
             Progress::Missing(direction, id) => {
                 let is_up = *direction == Direction::Up;
-                self.missing[usize::from(is_up)].fetch_add(1, Relaxed);
+                let missing = if is_up {
+                    &self.missing_there
+                } else {
+                    &self.missing_here
+                };
+                missing.fetch_add(1, Relaxed);
                 let direction = if is_up { "up" } else { "down" };
                 if self.json {
                     output::line(json!({ "direction": direction, "id": id.to_string() }))?;
@@ -72,17 +85,12 @@ impl Report {
         Ok(())
     }
 
-    /// Prints the figures, and the reasons for what was left out. `has_ended` is false after an error or an interrupt.
-    pub(super) fn finish(
-        &self,
-        status: &Status,
-        dry_run: bool,
-        interrupted: bool,
-        has_ended: bool,
-    ) -> io::Result<()> {
+    /// Prints the figures, and the reasons for what was left out.
+    pub(super) fn finish(&self, status: &Status, dry_run: bool, ending: Ending) -> io::Result<()> {
+        let interrupted = ending == Ending::Interrupted;
+        let has_ended = ending == Ending::Finished;
         self.bar.finish_and_clear();
         let figures = &status.figures;
-        // `doubts` are the reasons why further, unknown events may be missing.
         for possible_gap in status.doubts.iter().filter(|_| has_ended) {
             eprintln!("warning: {possible_gap}");
         }
@@ -94,7 +102,8 @@ impl Report {
 
         if dry_run {
             // Standard output has the list.
-            let [here, there] = [0, 1].map(|side: usize| table::number(self.missing[side].load(Relaxed)));
+            let here = table::number(self.missing_here.load(Relaxed));
+            let there = table::number(self.missing_there.load(Relaxed));
             eprintln!("{here} events are missing here, {there} at the relay");
             return Ok(());
         }
@@ -124,7 +133,6 @@ impl Report {
             ("received".to_owned(), figures.received),
             ("stored".to_owned(), figures.stored),
         ];
-        // `not_stored` counts the received events that the store did not keep, by its reason.
         let named = |(reason, count): (&String, &u64)| (output::printable(reason), *count);
         rows.extend(figures.not_stored.iter().map(named));
         rows.push(("invalid".to_owned(), figures.invalid));
@@ -137,8 +145,8 @@ impl Report {
         }));
         rows.push(("still waiting to be sent".to_owned(), status.waiting));
         rows.push(("held back".to_owned(), status.declined_events()));
-        // Rows with a count of 0 are left out, except for these three.
-        output::counts(rows, &["received", "stored", "sent"])?;
+        let shown_even_if_zero = ["received", "stored", "sent"];
+        output::counts(rows, &shown_even_if_zero)?;
 
         for reason in status
             .refused

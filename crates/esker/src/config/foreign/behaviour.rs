@@ -1,8 +1,4 @@
 //! The behaviour of the other relay that its file does not spell out. It is kept, or listed as a difference (RELAY-226).
-//!
-//! This is the last step of `esker import-config`, which translates a configuration of strfry or nostr-rs-relay. In a
-//! `Translator`, `relay` describes the other relay's settings, `values` is Esker's configuration so far, and
-//! `differences` are the messages for the user about what the result does not keep.
 
 use esker_relay::internal::Url;
 
@@ -18,8 +14,7 @@ impl Translator<'_> {
     /// Sets the keys with which clients see what they saw before, and lists what still differs.
     pub(super) fn keep_behaviour(&mut self, entries: &[Entry]) {
         let relay = self.relay;
-        // `fixed` has Esker's keys for behaviour that the other relay cannot configure.
-        for (key, value) in relay.fixed {
+        for (key, value) in relay.fixed_keys {
             self.values
                 .set_text(key, value, Origin::Foreign(relay.name), &mut self.differences);
         }
@@ -32,19 +27,18 @@ impl Translator<'_> {
                 .set_text("limits.limit_default", &limit, origin, &mut self.differences);
         }
 
-        // `entries` are the settings in the file. Some differences apply only if the file lacks a setting.
-        for (name, difference) in relay.if_absent {
+        for (name, difference) in relay.differences_if_absent {
             if entries.iter().all(|entry| entry.name != *name) {
-                self.list(&format!("without `{name}`, {difference}"));
+                self.list_file_difference(&format!("without `{name}`, {difference}"));
             }
         }
-        for difference in relay.always.iter().chain(&ALWAYS) {
-            self.list(difference);
+        for difference in relay.differences.iter().chain(&ALWAYS) {
+            self.list_file_difference(difference);
         }
     }
 
     /// Lists what follows from the relay's URL, on which Esker depends more than the other relays do.
-    pub(super) fn check_url(&mut self) {
+    pub(super) fn list_url_differences(&mut self) {
         let Some(url) = Url::websocket(self.values.text("relay.url")) else {
             let effect = match self.values.text(PRIVATE_KINDS_KEY) {
                 "" => String::new(),
@@ -53,24 +47,23 @@ impl Translator<'_> {
             let difference = format!(
                 "`relay.url` is not set, because `{}` gives no URL. Until you set it to the relay's public URL, \
                  clients on other machines cannot authenticate{effect}",
-                self.relay.url
+                self.relay.url_setting
             );
-            return self.list(&difference);
+            return self.list_file_difference(&difference);
         };
 
         // `pages` is the URL as HTTP, without its path.
         if url.pages().to_string().ends_with("//nostr.example.com") {
-            self.list("`relay.url` is the placeholder of the sample file; clients can authenticate only once it is the relay's public URL");
+            self.list_file_difference("`relay.url` is the placeholder of the sample file; clients can authenticate only once it is the relay's public URL");
         }
         if !url.path().is_empty() {
-            self.list(
+            self.list_file_difference(
                 "clients connect at the path of `relay.url`, so a proxy must forward that path unchanged",
             );
         }
     }
 
-    /// Lists a difference that concerns the whole file.
-    fn list(&mut self, difference: &str) {
+    fn list_file_difference(&mut self, difference: &str) {
         let line = format!("{}: {difference}", self.path.display());
         self.differences.0.push(line);
     }

@@ -1,8 +1,4 @@
 //! The settings of strfry and nostr-rs-relay, and what each means to Esker.
-//!
-//! These tables drive `esker import-config` (`foreign.rs`). A *setting* is a name in the other relay's file, and a
-//! *key* is one in Esker's. A *difference* or *remark* is a message that tells the user what the translation does not
-//! keep.
 
 /// What the value of a setting becomes in Esker. A variant's first field is Esker's key.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -11,9 +7,12 @@ pub(super) enum Mapping {
     Key(&'static str),
     /// Its valid entries are the list in this key.
     List(&'static str),
-    /// Like `List`, for an allow list. An empty list would restrict nothing in Esker. So if the setting has no valid
-    /// entry, the pair `(key, value)` is set instead, which denies access.
-    Allowed(&'static str, (&'static str, &'static str)),
+    /// Like `List`. An empty list would restrict nothing in Esker, so a setting without a valid
+    /// entry sets the key and value in `if_empty` instead, which deny access.
+    AllowList {
+        key: &'static str,
+        if_empty: (&'static str, &'static str),
+    },
     /// It is the limit in this key, after a multiplication by the factor. The factor is in thousandths, so 1 converts
     /// microseconds to milliseconds.
     Limit(&'static str, i64),
@@ -21,60 +20,78 @@ pub(super) enum Mapping {
     OptionalLimit(&'static str, i64),
     /// The header in which a proxy names its client.
     ProxyHeader,
-    /// An on/off setting, as `(key, value if off, value if on)`. `None` leaves the key unchanged.
-    Switch(&'static str, Option<&'static str>, Option<&'static str>),
+    /// An on/off setting. `None` leaves the key unchanged.
+    Switch {
+        key: &'static str,
+        if_off: Option<&'static str>,
+        if_on: Option<&'static str>,
+    },
     /// A restriction on writers that Esker lacks. If it is on, only allowed authors may write.
     WriteRestriction,
     /// It sets no key. `ForeignRelay::remarks` may have a message about it.
     Remark,
-    /// It is one of [`ForeignRelay::dependent`], which `foreign.rs` translates with code of its own.
+    /// The address, the port or the contact's key, whose translation depends on other values.
     Dependent,
-    /// Esker needs no such setting.
-    Nothing,
+    Unneeded,
 }
 
 use Mapping::{
-    Allowed, Key, Limit, List, Nothing, OptionalLimit, ProxyHeader, Remark, Switch, WriteRestriction,
+    AllowList, Key, Limit, List, OptionalLimit, ProxyHeader, Remark, Switch, Unneeded, WriteRestriction,
 };
 
 /// The factor of a limit whose unit is the same in both relays. Factors are in thousandths.
-const SAME: i64 = 1_000;
+const SAME_UNIT: i64 = 1_000;
 /// The factor from seconds to milliseconds.
-const TO_MS: i64 = 1_000 * SAME;
+const SECONDS_TO_MS: i64 = 1_000 * SAME_UNIT;
 
 /// The settings of another relay.
 pub(super) struct ForeignRelay {
     pub(super) name: &'static str,
     /// The mapping of each setting. A name that ends with a dot stands for a whole section. The first match applies.
     mappings: &'static [(&'static str, Mapping)],
-    /// The relay's remaining settings and sections, which have no equivalent. They are listed so that its files can be
-    /// told from those of an unknown relay.
-    others: &'static [&'static str],
-    /// The names of the settings for the address, the port and the operator's public key, in this order. Their
-    /// translation depends on other values.
-    pub(super) dependent: [&'static str; 3],
-    /// The setting with its public URL.
-    pub(super) url: &'static str,
+    /// The relay's remaining settings and sections. They are listed so that its files can be told
+    /// from those of an unknown relay.
+    without_equivalent: &'static [&'static str],
+    pub(super) address_setting: &'static str,
+    pub(super) port_setting: &'static str,
+    /// The setting with the operator's public key.
+    pub(super) contact_setting: &'static str,
+    pub(super) url_setting: &'static str,
     /// `(setting, default)` for the defaults that differ from Esker's, and that clients notice. If the file lacks the
     /// setting, its default is translated instead.
     pub(super) defaults: &'static [(&'static str, &'static str)],
     /// `(key, value)` pairs that every translation sets, to match behaviour that this relay cannot configure.
-    pub(super) fixed: &'static [(&'static str, &'static str)],
+    pub(super) fixed_keys: &'static [(&'static str, &'static str)],
     /// `(setting, difference)`: the difference is listed if the file lacks the setting.
-    pub(super) if_absent: &'static [(&'static str, &'static str)],
+    pub(super) differences_if_absent: &'static [(&'static str, &'static str)],
     /// The differences to list for every file.
-    pub(super) always: &'static [&'static str],
-    /// The sections whose values count only with `enabled = true`.
-    pub(super) optional: &'static [&'static str],
-    /// `(setting, when, difference)`: the difference is listed after the setting's name. `when` is `None` for any
-    /// value, `Some(true)` if the setting must be on, and `Some(false)` if it must be off.
-    pub(super) remarks: &'static [(&'static str, Option<bool>, &'static str)],
+    pub(super) differences: &'static [&'static str],
+    pub(super) sections_needing_enabled: &'static [&'static str],
+    /// `(setting, when, difference)`: the difference is listed after the setting's name.
+    pub(super) remarks: &'static [(&'static str, When, &'static str)],
+}
+
+/// The values of a setting to which a remark applies.
+#[derive(Clone, Copy)]
+pub(super) enum When {
+    Always,
+    On,
+    Off,
+}
+
+impl When {
+    pub(super) fn applies(self, is_off: bool) -> bool {
+        match self {
+            Self::Always => true,
+            Self::On => !is_off,
+            Self::Off => is_off,
+        }
+    }
 }
 
 impl ForeignRelay {
-    /// Returns `true` if this relay has a setting of this name.
     pub(super) fn has(&self, name: &str) -> bool {
-        self.mapping_of(name).is_some() || self.others.iter().any(|known| is_named(known, name))
+        self.mapping_of(name).is_some() || self.without_equivalent.iter().any(|known| is_named(known, name))
     }
 
     /// Returns the mapping of a setting, or `None` if it is unknown or has no equivalent.
@@ -82,7 +99,9 @@ impl ForeignRelay {
         let found = self.mappings.iter().find(|(known, _)| is_named(known, name));
         found
             .map(|(_, found)| *found)
-            .or(self.dependent.contains(&name).then_some(Mapping::Dependent))
+            .or([self.address_setting, self.port_setting, self.contact_setting]
+                .contains(&name)
+                .then_some(Mapping::Dependent))
     }
 }
 
@@ -108,14 +127,17 @@ pub(super) static STRFRY: ForeignRelay = ForeignRelay {
         ("relay.realIpHeader", ProxyHeader),
         (
             "relay.maxWebsocketPayloadSize",
-            Limit("limits.message_bytes", SAME),
+            Limit("limits.message_bytes", SAME_UNIT),
         ),
-        ("relay.maxReqFilterSize", Limit("limits.filters", SAME)),
-        ("relay.maxFilterLimit", Limit("limits.limit_max", SAME)),
-        ("relay.maxSubsPerConnection", Limit("limits.subscriptions", SAME)),
+        ("relay.maxReqFilterSize", Limit("limits.filters", SAME_UNIT)),
+        ("relay.maxFilterLimit", Limit("limits.limit_max", SAME_UNIT)),
+        (
+            "relay.maxSubsPerConnection",
+            Limit("limits.subscriptions", SAME_UNIT),
+        ),
         (
             "relay.maxPendingOutboundBytes",
-            OptionalLimit("limits.outbound_bytes", SAME),
+            OptionalLimit("limits.outbound_bytes", SAME_UNIT),
         ),
         (
             "relay.queryTimesliceBudgetMicroseconds",
@@ -123,56 +145,69 @@ pub(super) static STRFRY: ForeignRelay = ForeignRelay {
         ),
         (
             "relay.autoPingSeconds",
-            OptionalLimit("limits.ping_interval_ms", TO_MS),
+            OptionalLimit("limits.ping_interval_ms", SECONDS_TO_MS),
         ),
         ("relay.writePolicy.plugin", Key("policy.plugin")),
         (
             "relay.writePolicy.timeoutSeconds",
-            Limit("policy.plugin_secs", SAME),
+            Limit("policy.plugin_secs", SAME_UNIT),
         ),
         (
             "relay.filterValidation.allowedKinds",
-            Allowed("policy.read_kinds", ("policy.readers", "allowed")),
+            AllowList {
+                key: "policy.read_kinds",
+                if_empty: ("policy.readers", "allowed"),
+            },
         ),
         (
             "relay.filterValidation.requireAuthorOrTag",
-            Switch("policy.read_by_address", None, Some("true")),
+            Switch {
+                key: "policy.read_by_address",
+                if_off: None,
+                if_on: Some("true"),
+            },
         ),
         (
             "relay.filterValidation.maxFiltersPerReq",
-            Limit("limits.filters", SAME),
+            Limit("limits.filters", SAME_UNIT),
         ),
         ("relay.filterValidation.enabled", Remark),
         (
             "relay.negentropy.enabled",
-            Switch("limits.reconciliations", Some("0"), None),
+            Switch {
+                key: "limits.reconciliations",
+                if_off: Some("0"),
+                if_on: None,
+            },
         ),
         (
             "relay.negentropy.maxSyncEvents",
-            Limit("limits.reconciliation_events", SAME),
+            Limit("limits.reconciliation_events", SAME_UNIT),
         ),
-        ("relay.nofiles", Nothing),
-        ("relay.enableTcpKeepalive", Nothing),
-        ("relay.compression.", Nothing),
-        ("relay.logging.", Nothing),
-        ("relay.numThreads.", Nothing),
-        ("events.maxEventSize", Limit("limits.event_bytes", SAME)),
-        ("events.maxNumTags", Limit("limits.event_tags", SAME)),
+        ("relay.nofiles", Unneeded),
+        ("relay.enableTcpKeepalive", Unneeded),
+        ("relay.compression.", Unneeded),
+        ("relay.logging.", Unneeded),
+        ("relay.numThreads.", Unneeded),
+        ("events.maxEventSize", Limit("limits.event_bytes", SAME_UNIT)),
+        ("events.maxNumTags", Limit("limits.event_tags", SAME_UNIT)),
         (
             "events.rejectEventsNewerThanSeconds",
-            Limit("limits.created_at_ahead_secs", SAME),
+            Limit("limits.created_at_ahead_secs", SAME_UNIT),
         ),
         (
             "events.rejectEventsOlderThanSeconds",
-            Limit("policy.created_at_behind_secs", SAME),
+            Limit("policy.created_at_behind_secs", SAME_UNIT),
         ),
         ("events.ephemeralEventsLifetimeSeconds", Remark),
         ("db", Remark),
-        ("dbParams.", Nothing),
+        ("dbParams.", Unneeded),
     ],
-    others: &["relay.", "events."],
-    dependent: ["relay.bind", "relay.port", "relay.info.pubkey"],
-    url: "relay.auth.serviceUrl",
+    without_equivalent: &["relay.", "events."],
+    address_setting: "relay.bind",
+    port_setting: "relay.port",
+    contact_setting: "relay.info.pubkey",
+    url_setting: "relay.auth.serviceUrl",
     defaults: &[
         ("relay.bind", "127.0.0.1"),
         ("relay.port", "7777"),
@@ -192,42 +227,42 @@ pub(super) static STRFRY: ForeignRelay = ForeignRelay {
         ("relay.maxFilterLimitCount", "1000000"),
         ("relay.maxPendingOutboundBytes", "33554432"),
     ],
-    fixed: &[
+    fixed_keys: &[
         ("policy.auth_on_demand", "true"),
         ("policy.eose_hints", "false"),
         ("limits.limit_extra", "0"),
     ],
-    if_absent: &[(
+    differences_if_absent: &[(
         "relay.auth.restrictedReadKinds",
         "strfry up to 1.1.1 serves private messages to everybody, but Esker only to their authenticated author and \
          recipients; see `events.private_kinds`",
     )],
-    always: &["strfry accepts clients at any path, but Esker only at that of `relay.url`"],
-    optional: &["relay.filterValidation."],
+    differences: &["strfry accepts clients at any path, but Esker only at that of `relay.url`"],
+    sections_needing_enabled: &["relay.filterValidation."],
     remarks: &[
         (
             "db",
-            None,
+            When::Always,
             "is not read; move the events with `strfry export | esker import -`",
         ),
         (
             "events.ephemeralEventsLifetimeSeconds",
-            None,
+            When::Always,
             "has no equivalent: Esker passes ephemeral events on, and never stores them",
         ),
         (
             "relay.auth.enabled",
-            Some(false),
+            When::Off,
             "has no equivalent: clients can always authenticate, and then read their own private events",
         ),
         (
             "relay.auth.restrictReadToInvolvedPubkey",
-            Some(false),
+            When::Off,
             "has no equivalent: private events go only to their author and recipients, not to every authenticated client",
         ),
         (
             "relay.writePolicy.plugin",
-            Some(true),
+            When::On,
             "runs through `sh -c` in Esker's working folder, so its path should be absolute",
         ),
     ],
@@ -244,64 +279,82 @@ pub(super) static NOSTR_RS_RELAY: ForeignRelay = ForeignRelay {
         ("network.remote_ip_header", ProxyHeader),
         (
             "network.ping_interval",
-            OptionalLimit("limits.ping_interval_ms", TO_MS),
+            OptionalLimit("limits.ping_interval_ms", SECONDS_TO_MS),
         ),
         (
             "network.ping_interval_seconds",
-            OptionalLimit("limits.ping_interval_ms", TO_MS),
+            OptionalLimit("limits.ping_interval_ms", SECONDS_TO_MS),
         ),
         (
             "options.reject_future_seconds",
-            Limit("limits.created_at_ahead_secs", SAME),
+            Limit("limits.created_at_ahead_secs", SAME_UNIT),
         ),
         (
             "limits.messages_per_sec",
-            OptionalLimit("policy.events_per_minute_per_ip", 60 * SAME),
+            OptionalLimit("policy.events_per_minute_per_ip", 60 * SAME_UNIT),
         ),
         (
             "limits.max_event_bytes",
-            OptionalLimit("limits.event_bytes", SAME),
+            OptionalLimit("limits.event_bytes", SAME_UNIT),
         ),
         (
             "limits.max_ws_message_bytes",
-            OptionalLimit("limits.message_bytes", SAME),
+            OptionalLimit("limits.message_bytes", SAME_UNIT),
         ),
-        ("limits.max_ws_frame_bytes", Nothing),
-        ("limits.broadcast_buffer", Nothing),
-        ("limits.event_persist_buffer", Nothing),
-        ("limits.max_blocking_threads", Nothing),
-        ("limits.db_conns_per_client", Nothing),
+        ("limits.max_ws_frame_bytes", Unneeded),
+        ("limits.broadcast_buffer", Unneeded),
+        ("limits.event_persist_buffer", Unneeded),
+        ("limits.max_blocking_threads", Unneeded),
+        ("limits.db_conns_per_client", Unneeded),
         ("limits.event_kind_blacklist", List("policy.denied_kinds")),
         (
             "limits.event_kind_allowlist",
-            Allowed("policy.allowed_kinds", ("policy.denied_kinds", "0-65535")),
+            AllowList {
+                key: "policy.allowed_kinds",
+                if_empty: ("policy.denied_kinds", "0-65535"),
+            },
         ),
         (
             "limits.limit_scrapers",
-            Switch("policy.read_by_address", None, Some("true")),
+            Switch {
+                key: "policy.read_by_address",
+                if_off: None,
+                if_on: Some("true"),
+            },
         ),
         (
             "authorization.pubkey_whitelist",
-            Allowed("policy.allowed_authors", ("policy.writers", "allowed")),
+            AllowList {
+                key: "policy.allowed_authors",
+                if_empty: ("policy.writers", "allowed"),
+            },
         ),
         (
             "authorization.nip42_auth",
-            Switch("policy.auth_on_demand", Some("true"), Some("false")),
+            Switch {
+                key: "policy.auth_on_demand",
+                if_off: Some("true"),
+                if_on: Some("false"),
+            },
         ),
         (
             "authorization.nip42_dms",
-            Switch("events.private_kinds", Some(""), Some("4, 44, 1059, 21059")),
+            Switch {
+                key: "events.private_kinds",
+                if_off: Some(""),
+                if_on: Some("4, 44, 1059, 21059"),
+            },
         ),
         ("grpc.event_admission_server", WriteRestriction),
         ("verified_users.mode", WriteRestriction),
         ("pay_to_relay.enabled", WriteRestriction),
         ("database.data_directory", Remark),
         ("database.engine", Remark),
-        ("database.", Nothing),
-        ("diagnostics.", Nothing),
-        ("logging.", Nothing),
+        ("database.", Unneeded),
+        ("diagnostics.", Unneeded),
+        ("logging.", Unneeded),
     ],
-    others: &[
+    without_equivalent: &[
         "info.favicon",
         "info.relay_page",
         "limits.subscriptions_per_min",
@@ -310,8 +363,10 @@ pub(super) static NOSTR_RS_RELAY: ForeignRelay = ForeignRelay {
         "retention.",
         "verified_users.",
     ],
-    dependent: ["network.address", "network.port", "info.pubkey"],
-    url: "info.relay_url",
+    address_setting: "network.address",
+    port_setting: "network.port",
+    contact_setting: "info.pubkey",
+    url_setting: "info.relay_url",
     defaults: &[
         ("network.address", "0.0.0.0"),
         ("network.port", "8080"),
@@ -319,8 +374,8 @@ pub(super) static NOSTR_RS_RELAY: ForeignRelay = ForeignRelay {
         ("limits.max_ws_message_bytes", "262144"),
         ("authorization.nip42_auth", "false"),
     ],
-    fixed: &[("policy.eose_hints", "false"), ("limits.limit_extra", "0")],
-    if_absent: &[
+    fixed_keys: &[("policy.eose_hints", "false"), ("limits.limit_extra", "0")],
+    differences_if_absent: &[
         (
             "authorization.nip42_dms",
             "nostr-rs-relay serves private messages to everybody, but Esker only to their authenticated author and \
@@ -331,37 +386,37 @@ pub(super) static NOSTR_RS_RELAY: ForeignRelay = ForeignRelay {
             "nostr-rs-relay accepts events of any future date, but Esker only up to `limits.created_at_ahead_secs`",
         ),
     ],
-    always: &[
+    differences: &[
         "nostr-rs-relay returns all matches of a filter, or 1,000 on PostgreSQL, but Esker only `limits.limit_default`, and \
          `limits.limit_max` on request. Esker also has `limits.filters`, and allows `limits.subscriptions` instead of 32",
         "Esker refuses unknown fields in filters, subscription ids of more than 64 characters, and protected events (NIP-70) \
          unless their author has authenticated. It ignores delegations (NIP-26)",
     ],
-    optional: &["pay_to_relay."],
+    sections_needing_enabled: &["pay_to_relay."],
     remarks: &[
         (
             "authorization.nip42_auth",
-            Some(false),
+            When::Off,
             "has no equivalent: Esker asks a client to authenticate when a request needs a key",
         ),
         (
             "database.data_directory",
-            None,
+            When::Always,
             "is not read; move the events with `esker import nostr.db`",
         ),
         (
             "database.engine",
-            None,
+            When::Always,
             "is not used; Esker has its own tables in `store`. From PostgreSQL, move the events with `esker sync`",
         ),
         (
             "limits.messages_per_sec",
-            Some(true),
+            When::On,
             "applies to each IP address, not to all clients together",
         ),
         (
             "limits.limit_scrapers",
-            Some(true),
+            When::On,
             "is only approximated: a filter needs ids, authors or a tag, but no second condition",
         ),
     ],

@@ -1,12 +1,8 @@
 //! Translates the streams of strfry's router to mirrors.
 //!
-//! This is part of `esker import-config`. strfry is another Nostr relay, and its router copies events between relays.
-//! Each of the router's *streams* has a direction, a filter, plugins and several URLs, and arrives as entries named
-//! `streams.NAME.FIELD`. Esker's equivalent is a *mirror*: one `[[mirror]]` table for each URL.
-//!
-//! A `Translator` builds Esker's configuration in `values`. It collects a message for the user in `differences` for
-//! whatever is not kept, and the names of the settings that Esker does not need in `unneeded`. An entry's `origin` is
-//! its file and line.
+//! The router is strfry's tool that copies events between relays. Each of its *streams* has a
+//! direction, a filter, plugins and several URLs, and arrives as entries named
+//! `streams.NAME.FIELD`. Esker's equivalent is one `[[mirror]]` table for each URL.
 
 use serde_json::Value as Json;
 
@@ -22,7 +18,6 @@ const FIELDS: [(&str, &str); 4] = [
 ];
 
 impl Translator<'_> {
-    /// Translates all entries of a router's configuration file.
     pub(super) fn translate_router(&mut self, entries: &[Entry]) {
         for (index, entry) in entries.iter().enumerate() {
             match entry
@@ -37,7 +32,7 @@ impl Translator<'_> {
                 // `translate_stream` reads these fields together with the stream's URLs.
                 Some((_, field)) if FIELDS.iter().any(|(known, _)| *known == field) => {}
                 None if matches!(&*entry.name, "connectionTimeout" | "verbose") => {
-                    self.unneeded.push(entry.name.clone());
+                    self.unneeded_settings.push(entry.name.clone());
                 }
                 _ => self.list_difference(entry, "has no equivalent"),
             }

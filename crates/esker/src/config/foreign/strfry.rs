@@ -19,9 +19,9 @@ pub(super) fn parse(text: &str) -> Result<Vec<Entry>, Error> {
         depth: 0,
     };
 
-    let is_enclosed = parser.take("{")?;
-    let entries = parser.members(is_enclosed)?;
-    parser.skip()?;
+    let has_braces = parser.consume_if("{")?;
+    let entries = parser.members(has_braces)?;
+    parser.skip_separators()?;
     if parser.rest.is_empty() {
         Ok(entries)
     } else {
@@ -31,9 +31,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Entry>, Error> {
 
 /// A recursive descent parser.
 struct Parser<'t> {
-    /// The text that is not yet consumed.
     rest: &'t str,
-    /// The number of the line in which `rest` begins.
     line: usize,
     /// The number of open blocks and lists.
     depth: usize,
@@ -41,17 +39,17 @@ struct Parser<'t> {
 
 impl<'t> Parser<'t> {
     /// The members of a block, up to its `}` or to the end of the text.
-    fn members(&mut self, is_enclosed: bool) -> Result<Vec<Entry>, Error> {
+    fn members(&mut self, has_braces: bool) -> Result<Vec<Entry>, Error> {
         let mut entries = Vec::new();
-        while !self.ends_block(is_enclosed)? {
+        while !self.ends_block(has_braces)? {
             let line = self.line;
             let name = match self.string()? {
                 Some(name) => name,
                 None => self.word()?.to_owned(),
             };
 
-            let is_assigned = self.take("=")? || self.take(":")?;
-            if name != "filter" && self.take("{")? {
+            let is_assigned = self.consume_if("=")? || self.consume_if(":")?;
+            if name != "filter" && self.consume_if("{")? {
                 let inner = self.nested(|parser| parser.members(true))?.into_iter();
                 entries.extend(inner.map(|entry| Entry {
                     name: format!("{name}.{}", entry.name),
@@ -70,11 +68,11 @@ impl<'t> Parser<'t> {
     }
 
     /// Returns `true` at the end of a block, and consumes its `}` if it has one.
-    fn ends_block(&mut self, is_enclosed: bool) -> Result<bool, Error> {
-        if is_enclosed {
-            return self.take("}");
+    fn ends_block(&mut self, has_braces: bool) -> Result<bool, Error> {
+        if has_braces {
+            return self.consume_if("}");
         }
-        self.skip()?;
+        self.skip_separators()?;
         Ok(self.rest.is_empty())
     }
 
@@ -91,7 +89,7 @@ impl<'t> Parser<'t> {
 
     /// Reads an object, a list, a number, a boolean, or texts that are joined with `+`.
     fn value(&mut self) -> Result<Json, Error> {
-        if self.take("{")? {
+        if self.consume_if("{")? {
             let members = self.nested(|parser| parser.members(true))?;
             return Ok(Json::Object(
                 members
@@ -101,9 +99,9 @@ impl<'t> Parser<'t> {
             ));
         }
 
-        if self.take("[")? {
+        if self.consume_if("[")? {
             let mut values = Vec::new();
-            while !self.take("]")? {
+            while !self.consume_if("]")? {
                 values.push(self.nested(Self::value)?);
             }
             return Ok(values.into());
@@ -119,7 +117,7 @@ impl<'t> Parser<'t> {
                 .or_else(|| serde_json::from_str(word).ok());
             return value.ok_or((self.line, "expected a value; a text needs quotes"));
         };
-        while self.take("+")? {
+        while self.consume_if("+")? {
             text += &self.string()?.ok_or((self.line, "expected a text after `+`"))?;
         }
         Ok(text.into())
@@ -145,7 +143,7 @@ impl<'t> Parser<'t> {
 
     /// Reads a text in quotes, if one follows. Between triple quotes, it has no escapes and may span lines.
     fn string(&mut self) -> Result<Option<String>, Error> {
-        self.skip()?;
+        self.skip_separators()?;
         let unclosed = (self.line, "a text has no closing quote");
 
         if let Some(quotes) = ["\"\"\"", "'''"]
@@ -178,7 +176,7 @@ impl<'t> Parser<'t> {
         loop {
             match letters.next().filter(|letter| *letter != '\n').ok_or(unclosed)? {
                 '\\' => units.extend(
-                    escaped(&mut letters)
+                    read_escape(&mut letters)
                         .ok_or((self.line, "a text has an unknown escape; write a backslash twice"))?,
                 ),
                 letter if letter == quote => break,
@@ -191,16 +189,15 @@ impl<'t> Parser<'t> {
             .map_err(|_| (self.line, "a text has half of a surrogate pair"))
     }
 
-    /// Consumes a token if it is next, and returns whether it was.
-    fn take(&mut self, token: &str) -> Result<bool, Error> {
-        self.skip()?;
+    fn consume_if(&mut self, token: &str) -> Result<bool, Error> {
+        self.skip_separators()?;
         let is_next = self.rest.starts_with(token);
         self.advance(if is_next { token.len() } else { 0 });
         Ok(is_next)
     }
 
     /// Skips white space, comments, commas and semicolons.
-    fn skip(&mut self) -> Result<(), Error> {
+    fn skip_separators(&mut self) -> Result<(), Error> {
         loop {
             let rest = self
                 .rest
@@ -229,7 +226,7 @@ impl<'t> Parser<'t> {
 }
 
 /// Reads the escape after a backslash, as UTF-16.
-fn escaped(letters: &mut std::str::Chars<'_>) -> Option<Vec<u16>> {
+fn read_escape(letters: &mut std::str::Chars<'_>) -> Option<Vec<u16>> {
     let letter = match letters.next()? {
         'u' if letters.as_str().starts_with('{') => {
             let digits: String = letters.skip(1).take_while(|digit| *digit != '}').collect();

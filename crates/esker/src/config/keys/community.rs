@@ -1,9 +1,4 @@
 //! The keys of `[members]` and `[rooms]`.
-//!
-//! `section!` (in `config/sections.rs`) declares each key together with a struct field. The doc comment is the key's
-//! help. The constructor after `=` takes the default, and then the accepted values or a check. `.reloaded()` marks a
-//! key that SIGHUP applies without a restart. `rules` stands for the relay's `Rules`: a key can take its default from
-//! there, and `=>` names the field to which `apply_to` copies the key's value.
 
 use esker_relay::Rules;
 use serde::Deserialize;

@@ -1,9 +1,4 @@
 //! The keys of `[events]`.
-//!
-//! `section!` (in `config/sections.rs`) declares each key together with a struct field. The doc comment is the key's
-//! help. The constructor after `=` takes the default, and then the accepted values or a check. `.reloaded()` marks a
-//! key that SIGHUP applies without a restart. `store` stands for the event store's `Options`: a key can take its
-//! default from there, and `=>` names the field to which `apply_to` copies the key's value.
 
 use esker_events_api::Options;
 

@@ -1,7 +1,4 @@
 //! The keys of `[media]`.
-//!
-//! `section!` (in `config/sections.rs`) declares each key together with a struct field. The doc comment is the key's
-//! help. The constructor after `=` takes the default, and then the accepted values or a check.
 
 use serde::Deserialize;
 

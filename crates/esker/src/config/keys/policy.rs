@@ -1,13 +1,4 @@
 //! The keys of `[policy]` and `[moderation]`: who may write and read what.
-//!
-//! `section!` (in `config/sections.rs`) declares each key together with a struct field. The doc comment is the key's
-//! help. The constructor after `=` takes the default, and then the accepted values or a check. `.reloaded()` marks a
-//! key that SIGHUP applies without a restart. `rules` stands for the relay's `Rules`: a key can take its default from
-//! there, and `=>` names the field to which `apply_to` copies the key's value.
-//!
-//! An *allowed author* is a public key that a list, a group or an operator allows. The *quarantine* hides removed
-//! events for a while, so that they can be restored. In a *sudden removal*, many events become due for deletion at
-//! once, which suggests that a setting or the clock is wrong.
 
 use esker_nostr::PublicKey;
 use esker_relay::Rules;

@@ -1,8 +1,4 @@
 //! The keys that have no section, and those of `[relay]`.
-//!
-//! `section!` (in `config/sections.rs`) declares each key together with a struct field. The doc comment is the key's
-//! help. The constructor after `=` takes the default, and then the accepted values or a check. `.reloaded()` marks a
-//! key that SIGHUP applies without a restart.
 
 use esker_nostr::PublicKey;
 use esker_relay::Info;

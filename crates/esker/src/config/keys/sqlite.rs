@@ -1,9 +1,4 @@
 //! The keys of `[sqlite]`.
-//!
-//! `section!` (in `config/sections.rs`) declares each key together with a struct field. The doc comment is the key's
-//! help. The constructor after `=` takes the default, and then the accepted values or a check. `database` stands for
-//! the database's `Options`: a key can take its default from there, and `=>` names the field to which `apply_to`
-//! copies the key's value.
 
 use esker_coord::sqlite::Options;
 use esker_events_sqlite::Settings;
