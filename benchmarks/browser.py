@@ -15,6 +15,17 @@ from pages import Table
 
 ROUNDS = 3
 TITLES = {f"the same while others write, {count}": f"feed of {count} quiet authors" for count in (100, 300)}
+# The manual shows these shapes of queries, and relay.md the others.
+MAIN_SHAPES = {
+    "feed of 100 authors, limit 100",
+    "profile, limit 50",
+    "thread",
+    "notifications, limit 100",
+    "reactions and replies to 100 notes",
+    "20 articles by author and name",
+    "50 random ids",
+    "COUNT of a popular author's followers",
+}
 # The store remembers the community's limits, so the other relays on it must lift them.
 OPEN = ["--set", "policy.readers=all", "--set", "rooms.enabled=false"]
 # Esker's columns, each with its arguments for `bench app`.
@@ -29,25 +40,26 @@ class Comparison:
     corpus: Path
     peers: dict[str, Relay]
 
-    def queries(self) -> Table:
-        """Sends newly drawn filters, with and without compression."""
+    def queries(self) -> tuple[Table, Table]:
+        """Sends newly drawn filters, with and without compression. Returns the main shapes and the others."""
         command = ["query", "--corpus", self.corpus, *(f"--peer={peer.url}" for peer in self.peers.values())]
         with harness.serve(self.store) as relay:
             # This fills the caches with the results of other filters.
             self.store.bench(relay, *command, "--fresh=1")
             compressed = self.store.bench(relay, *command, "--fresh=2", "--browser")["shapes"]
             plain = self.store.bench(relay, *command, "--fresh=3")["shapes"]
-        table = Table("p50, ms")
+        main_shapes, other_shapes = Table("p50, ms"), Table("p50, ms")
         for mode, runs in {"compressed": compressed, "plain": plain}.items():
             for run in runs:
                 title = TITLES.get(run["shape"], run["shape"])
+                table = main_shapes if title in MAIN_SHAPES else other_shapes
                 own = run["relays"][0]["events"]
                 for name, figures in zip(["Esker", *self.peers], run["relays"], strict=True):
                     # Relays differ in whether hidden events use up the limit.
                     if abs(own - figures["events"]) > 0.15 * own:
                         sys.exit(f"{run['shape']}: {name} returned {figures['events']} events, and Esker {own}")
                     table.add(title, f"{name}, {mode}", figures["p50_ms"])
-        return table
+        return main_shapes, other_shapes
 
     def add_screens(self, table: Table, seconds: float) -> None:
         """Measures one round. Each of Esker's columns starts a new relay, whose own caches are empty."""
@@ -78,13 +90,14 @@ class Comparison:
     def measure(self, root: Path, events: int, seconds: float) -> None:
         table = Table()
         with harness.cached(self.store.folder, *(peer.folder for peer in self.peers.values())):
-            queries = self.queries().markdown()
-            print(queries, file=sys.stderr)
+            main_shapes, other_shapes = (shapes.markdown() for shapes in self.queries())
+            print(main_shapes, other_shapes, sep="\n\n", file=sys.stderr)
             for _ in range(ROUNDS):
                 self.add_screens(table, seconds)
             self.add_ingest(table, max(1000, events // 50))
         machine = f"Measured on {harness.describe_machine(self.store.folder)}."
-        pages.write_blocks(root, {"browser": f"{table.markdown()}\n\n{machine}", "fresh": queries})
+        pages.write_blocks(root, {"browser": f"{table.markdown()}\n\n{machine}", "fresh": main_shapes})
+        pages.write_blocks(root, {"fresh": other_shapes}, pages.RELAY_PAGE)
         chart.write(root)
 
 

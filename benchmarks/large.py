@@ -1,7 +1,6 @@
 #!/usr/bin/env python3
 """Measures a large store, and rewrites the tables of each engine."""
 
-import os
 import subprocess
 import sys
 from collections import deque
@@ -23,7 +22,7 @@ NEWEST = "newest.jsonl"
 NO_SEARCH = ("-s", "search.enabled=false")
 ENGINES = {"sqlite": SQLITE, "postgres": POSTGRES}
 # A run takes long, so each engine has its own tables and can be measured alone.
-PAGES = {SQLITE: pages.PAGE, POSTGRES: pages.BENCHMARKS_PAGE}
+PAGES = {SQLITE: pages.RELAY_PAGE, POSTGRES: pages.BENCHMARKS_PAGE}
 # As docs/reference/postgres.md advises for ten million events.
 SERVER_SETTINGS = ("shared_buffers=7GB", "max_wal_size=16GB", "checkpoint_timeout=30min")
 
@@ -62,18 +61,13 @@ def add_screens(table: Table, row: str, figures: Any) -> None:
 
 
 def screens_on_sqlite(stores: dict[int, Store], seconds: float) -> Table:
-    """Measures first screens on stores of these sizes in turns, and on the largest without the system's cache."""
+    """Measures first screens on stores of these sizes in turns."""
     table = Table()
     app = ("bench", "app", "--corpus", NEWEST, f"--seconds={seconds}", *NO_SEARCH)
     with harness.cached(*(store.folder for store in stores.values())):
         for _ in range(ROUNDS):
             for events, store in stores.items():
                 add_screens(table, f"{events:,} events", store.run(*app))
-
-    largest = stores[max(stores)]
-    with (largest.folder / largest.url).open("rb") as file:
-        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-    add_screens(table, "the same, starting with an empty system cache", largest.run(*app))
     return table
 
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures Esker on both engines, and rewrites its tables in performance.md and benchmarks/README.md."""
+"""Measures Esker on both engines, and rewrites its tables in relay.md and README.md."""
 
 import json
 import sys
@@ -171,7 +171,7 @@ class Run:
 
         # This page comes last, because the script exits if it has grown too long.
         blocks = {"machine": method, "relay": self.relay.markdown(), "queries": self.queries.markdown()}
-        pages.write_blocks(root, blocks)
+        pages.write_blocks(root, blocks, pages.RELAY_PAGE)
 
 
 def main() -> None:

@@ -1,4 +1,4 @@
-"""Turns samples into the tables of docs/reference/performance.md and its chart."""
+"""Turns samples into the tables of docs/reference/performance.md and of this folder's pages, and into the chart."""
 
 import math
 import re
@@ -9,6 +9,7 @@ from pathlib import Path
 
 PAGE = Path("docs/reference/performance.md")
 BENCHMARKS_PAGE = Path("benchmarks/README.md")
+RELAY_PAGE = Path("benchmarks/relay.md")
 CHART = Path("docs/images/speed.svg")
 MAX_PAGE_BYTES = 12_000
 

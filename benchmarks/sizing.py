@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures the CPU time of a relay, a replica and the primary for screens and events, and rewrites the sizing guide."""
+"""Measures the CPU time of a relay, a replica and the primary for screens and events, and rewrites their tables."""
 
 import math
 from collections.abc import Iterator
@@ -118,7 +118,8 @@ def main() -> None:
     versions = f"Esker {harness.run(program, '--version').split()[-1]} and PostgreSQL {harness.postgres_version()}"
     machine = f"{versions} ran on {harness.describe_machine(args.folder)}, with {args.events:,} events."
     measured = f"{screens.markdown()}\n\n{events.markdown()}\n\n{machine}"
-    pages.write_blocks(args.root, {"cpu": measured, "cores": cores(screens)}, PAGE)
+    pages.write_blocks(args.root, {"cpu": measured}, pages.RELAY_PAGE)
+    pages.write_blocks(args.root, {"cores": cores(screens)}, PAGE)
 
 
 if __name__ == "__main__":

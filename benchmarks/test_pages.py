@@ -51,5 +51,6 @@ class Pages(unittest.TestCase):
         self.assertEqual([text.text for text in svg.findall("{*}text")], ["a & b", "Esker", "40", "<peer>", "10"])
 
     def test_the_page_is_short(self):
-        page = Path(__file__).parent.parent / pages.PAGE
-        self.assertLess(page.stat().st_size, pages.MAX_PAGE_BYTES)
+        for path in (pages.PAGE, pages.RELAY_PAGE):
+            page = Path(__file__).parent.parent / path
+            self.assertLess(page.stat().st_size, pages.MAX_PAGE_BYTES)

@@ -1,4 +1,4 @@
-"""The faults, and the outage that each may cause. docs/relay/patroni.md has the same limits."""
+"""The faults, and the outage that each may cause. benchmarks/failover.md has the same limits."""
 
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
