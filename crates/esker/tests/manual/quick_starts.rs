@@ -195,7 +195,7 @@ fn the_quick_starts_of_the_readme_run_in_their_order() {
 
 #[test]
 fn the_commands_for_users_of_quartz_geode_and_alkstore_run_in_their_order() {
-    let page = fs::read_to_string(root().join("docs/reference/quartz-geode-alkstore.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/reference/other-libraries.md")).unwrap();
     assert_eq!(run_blocks(&page), (page.matches("\n$ ").count(), 1));
 }
 

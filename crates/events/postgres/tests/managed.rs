@@ -355,9 +355,9 @@ async fn db_32_the_counter_of_the_quarantine_follows_replicated_rows_and_never_g
     }
 }
 
-/// Runs a block of commands from the manual's page on major upgrades, and returns its output.
+/// Runs a block of commands from the manual's section on major upgrades, and returns its output.
 fn run_upgrade_step(step: usize, old: &Server, new: &Server) -> String {
-    let page = include_str!("../../../../docs/reference/postgres-upgrades.md");
+    let page = include_str!("../../../../docs/reference/postgres.md");
     let block = page.split("```sh\n").nth(step).unwrap();
     let (commands, _) = block.split_once("```").unwrap();
 
