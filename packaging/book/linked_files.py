@@ -1,4 +1,4 @@
-"""An mdBook preprocessor that adds the files outside docs/ to which the manual links, and points the links at them.
+"""An mdBook preprocessor that adds the files outside the book to which the manual links, and points the links at them.
 
 The same relative links then work in a checkout and in the book, which needs no hosted copy of the repository.
 """
@@ -15,19 +15,26 @@ DOCS = ROOT / "docs"
 # Code is matched first, so that nothing in it is taken for a link. A path with a colon is a URL.
 CODE_OR_LINK = re.compile(r"(?P<ticks>`+).*?(?P=ticks)|\]\((?P<path>[^\s:#)]+)(?=[#)])", re.DOTALL)
 
+# These folders are for Esker's developers, so SUMMARY.md leaves them out.
+DEVELOPER_DOCS = [DOCS / "contracts", DOCS / "internals"]
+
 Chapter = dict[str, Any]
+
+
+def is_in_book(file: Path) -> bool:
+    return file.is_relative_to(DOCS) and not any(file.is_relative_to(folder) for folder in DEVELOPER_DOCS)
 
 
 def book_path(file: Path) -> Path:
     """The path of a file within the book."""
-    if file.is_relative_to(DOCS):
+    if is_in_book(file):
         return file.relative_to(DOCS)
     path = "repository" / file.relative_to(ROOT)
     return path if file.suffix == ".md" else path.with_name(f"{file.name}.md")
 
 
 def rewrite_links(text: str, file: Path, linked: list[Path]) -> str:
-    """Points a file's links into the book, and appends new targets outside docs/ to `linked`."""
+    """Points a file's links into the book, and appends new targets outside the book to `linked`."""
 
     def rewrite(match: re.Match[str]) -> str:
         if not match["path"]:
@@ -37,7 +44,7 @@ def rewrite_links(text: str, file: Path, linked: list[Path]) -> str:
             target /= "README.md"
         if not target.exists():
             sys.exit(f"{file} links to {match['path']}, which does not exist")
-        if not target.is_relative_to(DOCS) and target not in linked:
+        if not is_in_book(target) and target not in linked:
             linked.append(target)
         return "](" + os.path.relpath(book_path(target), book_path(file).parent)
 

@@ -97,10 +97,14 @@ fn the_summary_lists_every_page_of_the_manual() {
     let summary = docs.join("SUMMARY.md");
     let mut unlisted = pages(&docs);
     unlisted.remove(&summary);
+    // These are for Esker's developers, and so not part of the book.
+    for folder in ["contracts", "internals"] {
+        unlisted.retain(|page| !page.starts_with(docs.join(folder)));
+    }
     for link in links(&summary) {
         assert!(
             unlisted.remove(&docs.join(&link)),
-            "{link} is listed twice, or is not in docs/"
+            "{link} is listed twice, or is not a page of the book"
         );
     }
     assert!(unlisted.is_empty(), "add these to docs/SUMMARY.md: {unlisted:#?}");
