@@ -71,6 +71,10 @@ def test_rel_06_the_examples_of_the_release_are_unchanged() -> None:
     assert_kept("examples", lines_of(sys.executable, COMPATIBILITY / "examples.py"))
 
 
+def test_rel_08_the_user_docs_still_show_the_names_that_the_release_s_docs_showed() -> None:
+    assert_kept("shown", lines_of(sys.executable, COMPATIBILITY / "shown.py"))
+
+
 # A file, a text in it, its replacement, and names that are then gone.
 CHANGES = {
     "python": [
