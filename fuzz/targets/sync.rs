@@ -2,14 +2,14 @@
 #![no_main]
 
 #[allow(dead_code)]
-#[path = "../../crates/events/sync/src/answer.rs"]
-mod answer;
+#[path = "../../crates/events/sync/src/relay_message.rs"]
+mod relay_message;
 
 use esker_support::redact;
 
 use serde_json::Value;
 
-use crate::answer::RelayMessage;
+use crate::relay_message::RelayMessage;
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
     let answer = RelayMessage::parse(text);
