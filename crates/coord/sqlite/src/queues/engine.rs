@@ -15,9 +15,14 @@ use crate::{
 
 /// With more unique keys, a batch gets a transaction of its own (CX-18).
 const MAX_KEYS_IN_SAVEPOINT: usize = 100;
+/// So does an acknowledgement of more jobs.
+const MAX_ACKS_IN_SAVEPOINT: usize = 1000;
 
 impl QueueEngine for SqliteEngine {
     fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
+        if claims.len() > MAX_ACKS_IN_SAVEPOINT {
+            return self.write_alone_at(move |tx, now| queues::ack(tx, &queue, &claims, now));
+        }
         self.write_at(move |tx, now| queues::ack(tx, &queue, &claims, now))
     }
 

@@ -187,3 +187,28 @@ async fn cx_18_a_batch_with_over_100_unique_keys_has_its_own_transaction() {
         assert_eq!(fx.stats().commits, before + commits, "{keys} keys");
     }
 }
+
+#[tokio::test]
+async fn cx_18_an_acknowledgement_of_over_1_000_jobs_has_its_own_transaction() {
+    for (count, commits) in [(1000, 1), (1001, 3)] {
+        let fx = Fixture::new();
+        let jobs = fx.queue();
+        jobs.enqueue_batch(vec!["x"; count]).await.unwrap();
+        let claimed = jobs.claim_batch("worker", 2000).await.unwrap();
+        let held = fx.store.begin().await.unwrap();
+        let before = fx.stats().commits;
+        let release = async {
+            drop(held);
+            Ok(())
+        };
+        let (_, acked, ..) = tokio::try_join!(
+            jobs.enqueue("x"),
+            jobs.ack_batch(&claimed),
+            jobs.enqueue("x"),
+            release
+        )
+        .unwrap();
+        assert_eq!(acked, count);
+        assert_eq!(fx.stats().commits, before + commits, "{count} jobs");
+    }
+}
