@@ -8,7 +8,7 @@ use std::{any::Any, time::Duration};
 use crate::{
     BoxFuture, Name, Result,
     admin::{
-        details::{ACTIVITY_MINUTES, Activity},
+        activity::{ACTIVITY_MINUTES, Activity},
         engine::AdminEngine,
         slices::SliceEngine,
     },

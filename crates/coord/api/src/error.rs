@@ -155,7 +155,7 @@ pub enum Error {
     #[error("the transaction was rolled back because of a concurrent transaction; retry it")]
     Conflict(#[source] Box<dyn error::Error + Send + Sync>),
     /// The database failed. The source is the engine's error, which contains the driver's.
-    #[error("{}", failed(*outcome))]
+    #[error("{}", database_message(*outcome))]
     Database {
         /// The engine's error, for example `esker_coord_sqlite::Error`.
         #[source]
@@ -243,8 +243,7 @@ impl Error {
     }
 }
 
-/// Returns the message of `Error::Database`.
-fn failed(outcome: Outcome) -> &'static str {
+fn database_message(outcome: Outcome) -> &'static str {
     match outcome {
         Outcome::Aborted => "the database failed",
         Outcome::Unknown => "the database failed, and the work may have been done",

@@ -5,6 +5,10 @@
 //!
 //! Each subject of the contract has a folder, and the runtime and the engines use the same names. Ids such as `CX-01` refer to the
 //! rules in `docs/contracts/coordination.md`.
+//!
+//! An *engine* implements the store on one kind of database. Times and durations of type `i64` are in seconds, and times count
+//! from the Unix epoch. A job is *live* while it is scheduled, ready or running, and *pending* while it is live and unclaimed. An
+//! *acknowledgement* marks a claimed job as done, and a *redrive* makes a dead job pending again. [`Step`] explains workflows.
 
 mod admin;
 mod budget;
@@ -23,20 +27,20 @@ mod worker;
 mod workflows;
 
 pub use admin::{
+    activity::{ACTIVITY_MINUTES, Activity, ActivityByQueue},
     counters::LaggingCounter,
-    details::{
-        ACTIVITY_MINUTES, Activity, ActivityByQueue, FoundJobs, JobCount, JobDetails, JobFacts, JobList,
-        JobScan, MAX_FOUND, MAX_SCANNED, Parent, Reason,
-    },
+    details::{JobDetails, JobFacts, Parent},
     engine::AdminEngine,
     inspect::{
         BlockedKeys, ConsumerInspection, Inspection, LockInspection, QueueInspection, ScheduleInspection,
         StreamInspection,
     },
+    job_lists::{FoundJobs, JobCount, JobList, JobScan, MAX_FOUND, MAX_SCANNED},
     old_snapshot::HeldSnapshot,
     rewind::{CLOCK_TOLERANCE, cut_lease, is_ahead, rewind_schedule},
     slices::{BulkAction, ItemSize, JobSlice, SliceCounts, SliceEngine},
     tables::{Cell, ColumnType, ObjectKind, PAGE_BYTES, PAGE_ROWS, Row, Table, Tables},
+    wait_reasons::Reason,
 };
 pub use budget::Budget;
 pub use engine::{Engine, NextTime};
@@ -64,6 +68,7 @@ pub use queues::{
         Admission, ClaimReply, ClaimRequest, Exchange, ExchangeReply, MAX_UNUSED_PLACES, QueuePoll, RiskyJob,
         is_spared,
     },
+    gate::{Gate, MAX_TURNS_PER_CLAIM},
     idempotency::MIN_KEY_CHECK_INTERVAL_S,
     job::{
         Claim, Claimed, Job, JobState, MAX_EXPIRED_PER_CLAIM, claim_sort_key, death_reason, is_claim_expired,
@@ -79,7 +84,7 @@ pub use queues::{
     options::{QueueOptions, ceil_seconds, clamp_limit, positive, renewable},
     owners::{Owners, Setting, SettingOwners, SettingsEdit, UNNAMED, add_owner},
     query::{JobCounts, JobListing, JobQuery, JobTable, ListedJob},
-    settings::{Controls, Gate, MAX_TURNS_PER_CLAIM, QueueSettings, Rate, SettingsChange},
+    settings::{Controls, QueueSettings, Rate, SettingsChange},
     settings_column::{settings_from_options, settings_to_options},
 };
 pub use schedules::{
@@ -118,12 +123,10 @@ pub use workflows::{
         patch_note, replay_warning,
     },
     step_attempts::{
-        AttemptFailure, AttemptNote, ErrorRecord, FailedAttempt, MAX_NAME_BYTES, StepHistory, attempt_name,
-        backoff_name, redrive_note,
+        AttemptNote, ErrorRecord, FailedAttempt, MAX_NAME_BYTES, attempt_name, backoff_name, redrive_note,
     },
+    step_call::{StepAction, StepCall, StepReply},
+    step_history::{AttemptFailure, StepHistory},
     step_reset::StepReset,
-    steps::{
-        Child, Joined, MAX_STEP_BYTES, Step, StepAction, StepCall, StepReply, Timer, encode, numbered,
-        numbered_name, timeout_of,
-    },
+    steps::{Child, Joined, MAX_STEP_BYTES, Step, Timer, encode, numbered, numbered_name, timeout_of},
 };

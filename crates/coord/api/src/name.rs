@@ -9,9 +9,8 @@ use crate::{Error, Result};
 /// The start of the names of outboxes' queues, after the reserved prefix.
 pub const OUTBOX_PREFIX: &str = "outbox:";
 
-/// The most bytes of a `Name`.
-const LONGEST: usize = 200;
-const LONGEST_LOCAL: usize = 1 << 16;
+const MAX_NAME_BYTES: usize = 200;
+const MAX_LOCAL_NAME_BYTES: usize = 1 << 16;
 
 /// The validated name of a channel, stream, queue, outbox, lock or schedule.
 ///
@@ -22,7 +21,7 @@ pub struct Name(Arc<str>);
 impl Name {
     /// Validates a name.
     pub fn new(name: &str) -> Result<Self> {
-        Self::check(name, LONGEST, "it must not be longer than 200 bytes")?;
+        Self::check(name, MAX_NAME_BYTES, "it must not be longer than 200 bytes")?;
         Ok(Self(name.into()))
     }
 
@@ -32,8 +31,7 @@ impl Name {
         Self::check(key, 2048, "a key must not be longer than 2048 bytes")
     }
 
-    /// Applies the rules of names, with a limit of `longest` bytes. `too_long` is the reason given beyond that limit.
-    fn check(name: &str, longest: usize, too_long: &'static str) -> Result<()> {
+    fn check(name: &str, max_bytes: usize, reason_if_too_long: &'static str) -> Result<()> {
         if name.starts_with(RESERVED) {
             return Err(Error::ReservedName {
                 name: name.to_owned(),
@@ -41,15 +39,15 @@ impl Name {
         }
         let invalid = |reason| {
             Err(Error::InvalidName {
-                name: name.chars().take(LONGEST).collect(),
+                name: name.chars().take(MAX_NAME_BYTES).collect(),
                 reason,
             })
         };
         if name.trim().is_empty() {
             return invalid("it must not be blank");
         }
-        if name.len() > longest {
-            return invalid(too_long);
+        if name.len() > max_bytes {
+            return invalid(reason_if_too_long);
         }
         if name.chars().any(char::is_control) {
             return invalid("it must not contain control characters");
@@ -118,13 +116,13 @@ impl LocalName {
     pub fn new(name: &str) -> Result<Self> {
         let reason = if name.trim().is_empty() {
             "it must not be blank"
-        } else if name.len() > LONGEST_LOCAL {
+        } else if name.len() > MAX_LOCAL_NAME_BYTES {
             "it must not be longer than 65536 bytes"
         } else {
             return Ok(Self(name.into()));
         };
         Err(Error::InvalidName {
-            name: name.chars().take(LONGEST).collect(),
+            name: name.chars().take(MAX_NAME_BYTES).collect(),
             reason,
         })
     }

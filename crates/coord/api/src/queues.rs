@@ -1,9 +1,7 @@
 //! Jobs, their options and their claims (CQ-*).
 //!
-//! A *claim* is a worker's exclusive hold on a job, for a limited time.
-//!
 //! - `new_job.rs`, `checked_job.rs` and `job.rs`: a job before, during and after its enqueue. `job_options.rs` validates it.
-//! - `settings.rs`: queue settings, and the limiter (`Gate`) that decides how many jobs a claim gets.
+//! - `settings.rs`: queue settings. `gate.rs` applies them, and decides how many jobs a claim gets.
 //! - `exchange.rs` and `claim_end.rs`: how a worker's claims begin and end.
 
 pub(crate) mod absence;
@@ -13,6 +11,7 @@ pub(crate) mod claim_end;
 pub(crate) mod declared;
 pub(crate) mod engine;
 pub(crate) mod exchange;
+pub(crate) mod gate;
 pub(crate) mod idempotency;
 pub(crate) mod job;
 pub(crate) mod job_keys;

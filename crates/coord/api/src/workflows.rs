@@ -1,9 +1,13 @@
 //! What the engines store for workflows (CP-*).
 //!
-//! A *step* is a named value that is stored with a job, such as the result of some work, a timer or a signal.
+//! - `steps.rs`: a stored step. `step_call.rs`: the operations on one.
+//! - `step_attempts.rs` and `replay_notes.rs`: the steps that Esker saves for itself. `step_history.rs` groups them for people.
+//! - `step_reset.rs`: what a redrive from a step undoes.
 
 pub(crate) mod engine;
 pub(crate) mod replay_notes;
 pub(crate) mod step_attempts;
+pub(crate) mod step_call;
+pub(crate) mod step_history;
 pub(crate) mod step_reset;
 pub(crate) mod steps;

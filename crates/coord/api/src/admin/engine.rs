@@ -3,7 +3,9 @@
 use crate::{
     BoxFuture, Inspection, JobListing, JobQuery, Name, Result,
     admin::{
-        details::{ActivityByQueue, FoundJobs, JobCount, JobDetails, JobList, JobScan},
+        activity::ActivityByQueue,
+        details::JobDetails,
+        job_lists::{FoundJobs, JobCount, JobList, JobScan},
         old_snapshot::HeldSnapshot,
         tables::Tables,
     },

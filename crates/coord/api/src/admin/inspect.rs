@@ -1,7 +1,4 @@
 //! The contents of a store in numbers, for its operators (CI-01).
-//!
-//! A *consumer* is a named reader of a stream that saves its *offset*, the position of the last event that it has
-//! handled. A worker *claims* a job to run it, and a *dead* job has failed permanently or expired.
 
 use serde::Serialize;
 
@@ -70,7 +67,7 @@ pub struct LockInspection {
     pub name: String,
     /// The owner's name.
     pub owner: String,
-    /// The lock's fencing token: a number that increases whenever the lock is acquired anew.
+    /// The lock's fence.
     pub fence: i64,
     /// Seconds until the lock expires.
     pub expires_in_s: i64,

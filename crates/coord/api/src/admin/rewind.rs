@@ -8,8 +8,8 @@ use crate::{Gate, Spec};
 /// The seconds by which two readings of a correct clock may disagree.
 pub const CLOCK_TOLERANCE: i64 = 2;
 
-/// A schedule's next run is moved back only if it is more than this many seconds (a day) too far ahead. If the clock
-/// was set back by less, the schedule waits for the clock, so that no run is repeated.
+/// A schedule's next boundary is moved back only if it is more than this many seconds (a day) too far ahead. If the clock
+/// was set back by less, the schedule waits for the clock, so that no boundary fires twice.
 const SCHEDULE_TOLERANCE: i64 = 86_400;
 
 /// Checks the stored `end` of a lease (a lock, or a worker's claim of a job) that lasts `length` seconds. If even a
@@ -20,12 +20,9 @@ pub fn cut_lease(end: i64, length: i64, now: i64) -> Option<i64> {
 }
 
 /// Returns `true` if a queue's last claim of a job seems to lie in the future. The next claim then starts the rate
-/// limit anew. In a *fair* queue, whose tenants take turns, it also moves the jobs that were admitted in the future
-/// back to now.
+/// limit anew. In a fair queue, it also moves the jobs that were admitted in the future back to now.
 ///
-/// The `Gate` holds the queue's settings and the state of its limits. Only a queue that has a rate or is fair records
-/// its claims there (`counts_claims`). `slot_second` is the second in which the rate allows the next claim, which is at
-/// most one period ahead. Without a rate, it is the second of the last claim.
+/// A correct [`Gate::slot_second`] is at most one period of the rate ahead.
 pub fn is_ahead(gate: &Gate, now: i64) -> bool {
     let period = gate.settings.rate.map_or(0, |rate| rate.seconds);
     gate.counts_claims() && !gate.settings.paused && cut_lease(gate.slot_second, period, now).is_some()

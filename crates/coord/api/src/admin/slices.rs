@@ -1,8 +1,7 @@
 //! What an engine provides for operations in slices.
 //!
-//! A bulk operation on many jobs or events commits in *slices*: short transactions, between which other writers can
-//! run. The caller selects the items, reads their sizes to decide how many fit into a slice, and then has the *engine*
-//! (the storage backend) change one slice at a time. A *dead* job has failed permanently or expired.
+//! The caller selects the jobs or events, reads their sizes to decide how many fit into a slice, and then has the engine
+//! change one slice at a time. Other writers can run between two slices.
 
 use std::ops::RangeInclusive;
 
@@ -69,7 +68,7 @@ pub trait SliceEngine: Send + Sync {
     fn change_jobs(&self, slice: JobSlice) -> BoxFuture<'_, Result<SliceCounts>>;
 
     /// Returns the sizes of a stream's first `limit` events after the offset `after`, up to and including the offset
-    /// `horizon`. An *offset* is an event's position in its stream.
+    /// `horizon`.
     fn event_sizes(
         &self,
         stream: Name,

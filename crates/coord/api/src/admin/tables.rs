@@ -1,12 +1,8 @@
 //! The rows of a store in a form that every engine reads and writes, for copies between engines (CX-15).
 //!
-//! An *engine* is a storage backend, such as SQLite or PostgreSQL. `esker copy` moves one *object* (a queue, a stream
-//! or a schedule) at a time: it reads each of the object's tables page by page, and writes the rows to the other
-//! engine. A `Table` is a logical one, which each engine maps to its own schema. A copy stores a *fingerprint*, a hash
+//! `esker copy` moves one object ([`ObjectKind`]) at a time: it reads each of the object's tables page by page, and writes the
+//! rows to the other engine. A [`Table`] is a logical one, which each engine maps to its own schema. A copy stores a fingerprint
 //! of the object's rows, to notice later whether the object has changed.
-//!
-//! A job is *live* until it is *done* or has failed permanently (*dead*). A *stream* is a log of events at increasing
-//! *offsets*, and its *consumers* are named readers that save their offsets.
 
 use super::counters::LaggingCounter;
 use crate::{BoxFuture, Result};
@@ -76,7 +72,7 @@ pub enum Table {
     DeadJobs,
     /// The done jobs that a queue keeps.
     DoneJobs,
-    /// The steps of a queue's jobs: named parts whose results are saved, so that later attempts skip them.
+    /// The steps of a queue's jobs.
     Steps,
     /// The child jobs that a queue's jobs have started.
     Children,
@@ -101,7 +97,7 @@ pub enum Table {
     /// The worker crashes that are stored with a queue's live jobs. They have their own table, because a further column
     /// of `Jobs` would change the stored fingerprints.
     Crashes,
-    /// A queue's idempotency keys, by which it answers a repeated request with the original job.
+    /// A queue's idempotency keys.
     IdempotencyKeys,
     /// One row if a stream was ever deleted.
     StreamDeletion,

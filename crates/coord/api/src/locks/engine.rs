@@ -6,9 +6,8 @@
 //! Each waiter has a ticket, one higher than the highest in its line. It is *present* until its entry expires or it
 //! is marked as absent. Its next request makes it present again, with the same ticket.
 //!
-//! An *engine* is a storage backend. A *fence* is a number that increases with each new holder of a lock, so an
-//! unchanged fence shows that nobody has taken the lock. A free lock is *reserved* for the present waiters with earlier
-//! tickets. If they do not take it in time, a later waiter *overtakes* them.
+//! A free lock is *reserved* for the present waiters with earlier tickets. If they do not take it in time, a later waiter
+//! *overtakes* them. An unchanged fence shows that nobody has taken the lock meanwhile.
 
 use esker_db_api::{Channel, RESERVED};
 

@@ -1,7 +1,6 @@
 //! The ways in which a claim ends without an acknowledgement, and the crashes that a store remembers.
 //!
-//! A *claim* is a worker's temporary hold on a job. An *acknowledgement* ends it by marking the job as done. A crash is
-//! stored with the job so that its last attempt can run alone, in case this job has caused the crash.
+//! A crash is stored with the job so that its last attempt can run alone, in case this job has caused the crash.
 
 use serde::Deserialize;
 

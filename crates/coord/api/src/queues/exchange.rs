@@ -1,12 +1,9 @@
 //! What a dispatcher asks of an engine: to poll many queues at once, and to exchange finished jobs for new ones
 //! (CQ-18 to CQ-20).
 //!
-//! A *dispatcher* is the part of a worker that runs jobs, and an *engine* implements the store on one kind of database.
-//! A *claim* takes ready jobs for a worker, until their visibility timeout expires. An *acknowledgement* marks a
-//! claimed job as done. A *poll* only reads.
+//! A poll claims nothing. An exchange acknowledges and claims in one commit.
 //!
-//! Each run of a job is an *attempt*, and a job whose last attempt fails is *dead*. A job that kills its worker also
-//! costs the jobs beside it an attempt, so workers *isolate* such jobs (CJ-21):
+//! A job that kills its worker also costs the jobs beside it an attempt, so workers *isolate* such jobs (CJ-21):
 //!
 //! - A crash shows as an expired claim, or as a `Crash` that is stored with the job.
 //! - A job whose last attempt follows a crash of its worker is a *suspect*, and runs alone.
@@ -101,8 +98,8 @@ impl Admission {
 /// the crash. `crash` is the job's stored crash. Claiming a suspect stores [`Crash::Worker`], so that value shows that
 /// the job has run alone. A job with only one attempt is never spared.
 pub fn is_spared(job: &Job, crash: Option<Crash>, now: i64) -> bool {
-    // `false` asks what a claim would decide, as opposed to a sweep of expired jobs.
-    death_reason(job, now, false) == Some(last_error::MAX_ATTEMPTS)
+    let is_sweep = false;
+    death_reason(job, now, is_sweep) == Some(last_error::MAX_ATTEMPTS)
         && job.options.max_attempts > 1
         && crash != Some(Crash::Worker)
 }

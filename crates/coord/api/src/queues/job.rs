@@ -1,8 +1,6 @@
 //! Jobs as they are stored, and the rules about their expiry (CQ-02, CQ-05).
 //!
-//! A *claim* is a worker's exclusive hold on a job until a deadline. The word also names the call that takes ready jobs
-//! from a queue. A job is *live* unless it is dead, and a *sweep* is an explicit call that marks all expired jobs as
-//! dead.
+//! A *sweep* is an explicit call that marks all expired jobs as dead.
 
 use serde::de::DeserializeOwned;
 

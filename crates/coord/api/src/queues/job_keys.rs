@@ -1,5 +1,4 @@
-//! The keys of jobs (CJ-12). A *unique key* deduplicates jobs. A *serial key* makes the jobs that share it run in
-//! order, a limited number at a time.
+//! The unique key and the serial key of a job (CJ-12).
 
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,4 @@
 //! The journal of a queue: a stream with each change of its jobs (CJ-15).
-//!
-//! A *stream* is a stored log of events, each with an increasing `offset`. A *claim* is a worker's temporary hold on a
-//! job, and a *report* is a value that the job's handler publishes, such as its progress or result.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

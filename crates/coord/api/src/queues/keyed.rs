@@ -1,7 +1,6 @@
 //! The keys that name one job of a queue (CJ-40, CJ-41).
 //!
-//! Both kinds of keys deduplicate jobs. Only one job of a queue holds a *unique key* at a time. An *idempotency key* is
-//! remembered even after its job is done. An enqueue that finds its key taken, and stores no job, is a *repeat*.
+//! An enqueue that finds its unique key or idempotency key taken, and stores no job, is a *repeat*.
 
 /// The result of `Queue::enqueue_or_find`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

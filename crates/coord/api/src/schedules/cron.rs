@@ -1,9 +1,6 @@
-//! Cron expressions with a time zone (CJ-13).
-//!
-//! A *boundary* is a time at which a schedule is due: here, a time that matches the expression. All times are unix
-//! seconds.
+//! Cron expressions with a time zone (CJ-13). A boundary is a time that matches the expression.
 
-use std::{fmt, iter::successors};
+use std::{fmt, iter::successors, ops::Range};
 
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::{Timestamp, ZonedDateTime, tz::TimeZone};
@@ -15,8 +12,7 @@ pub(crate) struct Cron {
     zone: TimeZone,
 }
 
-/// The error for each of the five fields.
-const FIELDS: [&str; 5] = [
+const FIELD_ERRORS: [&str; 5] = [
     "its first field must be a minute, from 0 to 59",
     "its second field must be an hour, from 0 to 23",
     "its third field must be a day of the month, from 1 to 31",
@@ -24,11 +20,11 @@ const FIELDS: [&str; 5] = [
     "its fifth field must be a day of the week, from 0 to 7 or from SUN to SAT",
 ];
 /// The error for a text in which no single field is at fault.
-const GRAMMAR: &str =
+const GRAMMAR_ERROR: &str =
     "it must be an interval such as \"@every 5m\", or a cron expression such as \"0 3 * * * Europe/Berlin\"";
 
-/// The times between which boundaries are searched: the years 1 to 4999.
-const SEARCHED: (i64, i64) = (-62_135_596_800, 95_586_825_600);
+/// The years 1 to 4999.
+const SEARCHED_TIMES: Range<i64> = -62_135_596_800..95_586_825_600;
 
 impl Cron {
     /// Parses five fields, or a name such as `@daily`, and then perhaps a time zone. An error is the rule that the text breaks.
@@ -36,9 +32,9 @@ impl Cron {
         let words: Vec<&str> = text.split_whitespace().collect();
         let fields = match words.first() {
             Some(name) if name.starts_with('@') => 1,
-            _ => FIELDS.len(),
+            _ => FIELD_ERRORS.len(),
         };
-        if words.get(FIELDS.len()).is_some_and(|sixth| is_field(sixth)) {
+        if words.get(FIELD_ERRORS.len()).is_some_and(|sixth| is_field(sixth)) {
             return Err(
                 "a cron expression has five fields, without seconds or years; for seconds, use an interval such as \"@every 30s\"",
             );
@@ -47,14 +43,14 @@ impl Cron {
         let (pattern, zone) = match words.len().checked_sub(fields) {
             Some(0) => (&words[..], "UTC"),
             Some(1) => (&words[..fields], words[fields]),
-            _ => return Err(GRAMMAR),
+            _ => return Err(GRAMMAR_ERROR),
         };
         let pattern = parse_fields(&pattern.join(" ")).ok_or_else(|| broken_rule(pattern))?;
         let zone = TimeZone::get(zone)
             .map_err(|_| "the last field must be a known time zone, such as Europe/Berlin")?;
 
         let cron = Self { pattern, zone };
-        match cron.after(SEARCHED.0) {
+        match cron.after(SEARCHED_TIMES.start) {
             i64::MAX => Err("no date matches it"),
             _ => Ok(cron),
         }
@@ -62,11 +58,11 @@ impl Cron {
 
     /// The first boundary after `time`, or `i64::MAX` if there is none.
     pub(crate) fn after(&self, time: i64) -> i64 {
-        if time >= SEARCHED.1 {
+        if time >= SEARCHED_TIMES.end {
             return i64::MAX;
         }
-        // `false` excludes `time` itself.
-        let next = self.pattern.find_next_occurrence(&self.zoned(time), false);
+        let inclusive = false;
+        let next = self.pattern.find_next_occurrence(&self.zoned(time), inclusive);
         next.map_or(i64::MAX, |next| next.timestamp().as_second())
     }
 
@@ -78,9 +74,9 @@ impl Cron {
             .map(|boundary| boundary.timestamp().as_second())
     }
 
-    /// Converts a unix time to the expression's time zone, after clamping it to `SEARCHED`.
+    /// Converts a unix time to the expression's time zone, after clamping it to `SEARCHED_TIMES`.
     fn zoned(&self, time: i64) -> ZonedDateTime {
-        let time = Timestamp::from_second(time.clamp(SEARCHED.0, SEARCHED.1));
+        let time = Timestamp::from_second(time.clamp(SEARCHED_TIMES.start, SEARCHED_TIMES.end));
         time.expect("the time is in range")
             .to_zoned_datetime(self.zone.clone())
     }
@@ -103,14 +99,14 @@ fn parse_fields(pattern: &str) -> Option<croner::Cron> {
 /// Finds the field that cannot be parsed by itself, and returns its error.
 fn broken_rule(fields: &[&str]) -> &'static str {
     let is_broken = |(position, field): (usize, &&str)| {
-        let mut alone = ["*"; FIELDS.len()];
+        let mut alone = ["*"; FIELD_ERRORS.len()];
         alone[position] = field;
         parse_fields(&alone.join(" ")).is_none()
     };
     let broken = fields.iter().enumerate().position(is_broken);
     match broken {
-        Some(position) if fields.len() == FIELDS.len() => FIELDS[position],
-        _ => GRAMMAR,
+        Some(position) if fields.len() == FIELD_ERRORS.len() => FIELD_ERRORS[position],
+        _ => GRAMMAR_ERROR,
     }
 }
 

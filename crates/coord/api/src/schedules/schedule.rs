@@ -1,6 +1,6 @@
 //! Schedules, and the jobs of their boundaries (CD-03).
 //!
-//! A *boundary* is a time at which a schedule is due. To *fire* a boundary is to enqueue its job.
+//! To *fire* a boundary is to enqueue its job.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,6 @@
 //! Specifications of schedules: their grammar, and the boundaries that fire (CD-01, CD-03, CJ-13).
 //!
-//! A *boundary* is a time at which a schedule is due, in unix seconds. It *fires* when its job is enqueued. The
-//! boundary `i64::MAX` means that the schedule is never due again.
+//! The boundary `i64::MAX` means that the schedule is never due again.
 
 use std::{fmt, str::FromStr};
 

@@ -1,7 +1,4 @@
 //! The events of a stream (CS-01, CS-02).
-//!
-//! A *stream* is an append-only log of events, and an *offset* is an event's position in it. A *consumer* is a named
-//! reader, for which the store saves the offset of the last handled event.
 
 use serde::de::DeserializeOwned;
 

@@ -1,8 +1,6 @@
 //! How far consumers are behind, and why, for the dashboard, the metrics and `esker doctor` (CI-23).
 //!
-//! A *consumer* is a named reader of a stream, whose handler gets the events in batches. Its saved *offset* is the
-//! position of the last event that it has handled. After a batch fails, its events are retried one at a time, which
-//! *narrows* the failure to one event.
+//! After a batch fails, its events are retried one at a time, which narrows the failure to one event.
 
 use std::ops::RangeInclusive;
 

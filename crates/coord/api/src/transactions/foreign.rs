@@ -1,8 +1,6 @@
 //! Transactions that an application has opened with its own driver (CJ-01).
 //!
-//! An application can enqueue jobs, acknowledge them and publish stream events in such a *foreign* transaction, so that
-//! they commit together with its own writes. An *adapter* wraps one driver, such as sqlx, as a `ForeignTransaction`.
-//! The *engine*, which implements the store on one kind of database, runs its statements through that trait.
+//! An *adapter* wraps one driver, such as sqlx, as a [`ForeignTransaction`], through which the engine runs its statements.
 //!
 //! All parameters and results are text, so that an adapter needs only a few lines. Jobs and events are passed as JSON,
 //! with hex-encoded payloads. This module has the JSON forms that engines pass to their statements (`JobToStore`,
@@ -92,12 +90,10 @@ pub fn events_to_json(events: &[NewEvent], text: impl Fn(&str) -> Cow<'_, str>) 
     json(&events.iter().map(event).collect::<Vec<_>>())
 }
 
-/// A claim to acknowledge, in JSON. A *claim* is a worker's hold on a job, and acknowledging it marks the job as done.
+/// A claim to acknowledge, in JSON.
 #[derive(Serialize)]
 struct ClaimToEnd {
-    /// The job's id.
     id: i64,
-    /// The number that tells this claim from the job's other claims.
     token: i64,
     worker: String,
 }

@@ -1,7 +1,6 @@
 //! The names of coordination's channels (CW-01, CW-05).
 //!
-//! A *channel* carries *wakes*: hints without data that tell its listeners to read again. The store's own channels
-//! begin with the `RESERVED` prefix, which applications cannot use.
+//! The store's own channels begin with the [`RESERVED`] prefix, which applications cannot use.
 
 use esker_db_api::{Channel, RESERVED};
 
@@ -34,13 +33,12 @@ pub fn taken(queue: &Name) -> Channel {
     Channel::new(format!("{RESERVED}taken:{queue}"))
 }
 
-/// The channel that wakes when this job ends, if its queue keeps a *journal*: a stream of its jobs' state changes
-/// (CJ-15).
+/// The channel that wakes when this job ends, if its queue keeps a journal (CJ-15).
 pub fn ended(job: i64) -> Channel {
     Channel::new(format!("{RESERVED}ended:{job}"))
 }
 
-/// The channel that wakes when schedules change or their *leader*, the process that runs them, gives up its lock.
+/// The channel that wakes when schedules change or their leader gives up its lock.
 pub fn schedules() -> Channel {
     Channel::new(format!("{RESERVED}schedules"))
 }

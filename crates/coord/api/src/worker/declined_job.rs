@@ -5,8 +5,7 @@
 //! - `may wait for another worker until END: REASON`, from which operators and all workers read the end of the wait.
 //! - `refused from FIRST to LATEST`, from which the dashboard, `esker doctor` and the metrics see its length (CI-21).
 //!
-//! Times are Unix seconds. A worker *claims* a job to run it, and the time of that claim (`claimed_at`) serves as the
-//! current time. `run_at` is the time from which the job can be claimed.
+//! The time of the job's claim (`claimed_at`) serves as the current time.
 //!
 //! A last error can outlive its wait: another worker may run the job and put it to sleep, which moves `run_at` but
 //! keeps the error. So a `run_at` long after the recorded times shows that the error is left over from an earlier wait.
@@ -21,7 +20,7 @@ pub const DECLINED_PREFIX: &str = "may wait for another worker until ";
 /// The longest time between two offers of the job.
 pub const MAX_DECLINE_DELAY_S: i64 = 60;
 
-/// The most declined jobs that an engine (SQLite or PostgreSQL) lists for one queue.
+/// The most declined jobs that an engine lists for one queue.
 pub const MAX_DECLINED: usize = 100;
 
 /// A scheduled job whose last error is that of a refusal.

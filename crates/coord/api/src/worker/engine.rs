@@ -1,9 +1,8 @@
 //! The calls of an engine for a worker's registration and maintenance.
 //!
-//! An *engine* implements the store on one kind of database. The *registry* lists the live workers for operators. An
-//! entry is *stale* if its worker has not renewed it in time.
+//! The *registry* lists the live workers for operators.
 
-use crate::{BoxFuture, Name, NextTime, Result, admin::details::Activity};
+use crate::{Activity, BoxFuture, Name, NextTime, Result};
 
 /// An entry of the registry is stale if its last renewal is further from the store's time than this, in either direction.
 pub const WORKER_TTL_S: i64 = 90;

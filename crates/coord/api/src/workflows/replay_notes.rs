@@ -1,10 +1,6 @@
 //! The stored form of patches, and of the warnings about a changed workflow (CP-17 to CP-21).
 //!
-//! A *workflow* is a job that saves named results, its *steps*. A *replay* is a later run, which gets the saved results
-//! instead of computing them again. A *patch* is a named change of a workflow's code. It applies only to jobs that had
-//! not yet passed that place in the code. To *retire* a patch is to remove the old code.
-//!
-//! Esker records patches and warnings in *notes*: steps that it saves for itself. For a patch named `vat`, they are:
+//! Esker records them in notes (see [`Step`]). To *retire* a patch is to remove the old code. For a patch named `vat`, the notes are:
 //!
 //! | stored name | value |
 //! |---|---|
@@ -14,9 +10,6 @@
 //! | `(changed)` | the warning of the first replay that did not match the saved steps |
 //! | `(compensated)` | `true`, while a redrive would retry a step whose failure the job has made up for |
 //! | `(may release locks)` | `true`, in a job that had begun before the upgrade to 0.2.0 |
-//!
-//! An ordinary step has an `answer_order`, which records when the workflow's code first got its value. A note has none.
-//! `Step::unasked_value` returns a step's value only if it has no such order.
 
 use crate::Step;
 

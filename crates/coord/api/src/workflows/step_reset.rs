@@ -1,20 +1,8 @@
 //! Decides which steps a redrive from a step undoes (CP-10).
 //!
-//! A job's handler saves its progress in *steps*: named values that are stored with the job. To *redrive* a dead
-//! (permanently failed) job is to make it pending again. Its handler then starts from the top, and gets the saved
-//! values without repeating their work. So a redrive from a step must delete that step and the later ones.
-//!
-//! "Later" is measured in *orders*, which are numbers from a counter of the job. A step's `begin_order` says when the
-//! handler began it, and its `answer_order` when the handler got its value. Steps that an earlier release of Esker has
-//! saved have no orders, and are called *old*.
-//!
-//! Some steps need special treatment:
-//!
-//! - A *signal* is a value that another program has sent to the job. Its `signal_order` numbers its arrival.
-//! - A step with *children* has spawned other jobs. The handler *joins* them, that is, waits until they have ended.
-//! - A *timeout* stores the time limit of a wait for a signal or for children.
-//! - A *note* (`AttemptNote`) is a step in which Esker records a fact about one *attempt*: one try of another step's
-//!   work, which is itself stored as a step.
+//! A redriven handler starts from the top, and gets the saved values without repeating their work. So a redrive from a step must
+//! delete that step and the later ones. "Later" is measured in the orders that [`Step`] explains. Steps that an earlier release of
+//! Esker has saved have no orders, and are called *old*.
 
 use super::{
     replay_notes::COMPENSATION_NOTE,
