@@ -59,20 +59,20 @@ impl MemoryEngine {
         work: impl FnOnce(&mut State, i64, &mut Vec<Channel>) -> T,
     ) -> BoxFuture<'static, Result<T>> {
         // The work is done before the future is made, so that dropping the future cannot undo it (CX-10).
-        let answer = if self.shared.is_attached(self.number) {
+        let result = if self.shared.is_attached(self.number) {
             let mut wakes = Vec::new();
             let mut state = self.shared.state();
-            // `noted` gets the wakes that `change` adds itself, for journals and for jobs with a new start.
-            let (now, mut noted) = (self.shared.clock.now(), Vec::new());
-            let value = state.change(now, &mut noted, |state| work(state, now, &mut wakes));
+            let now = self.shared.clock.now();
+            let mut further_wakes = Vec::new();
+            let value = state.change(now, &mut further_wakes, |state| work(state, now, &mut wakes));
             drop(state);
-            wakes.append(&mut noted);
+            wakes.append(&mut further_wakes);
             self.shared.wake(&wakes);
             Ok(value)
         } else {
             Err(Error::Closed)
         };
-        Box::pin(ready(answer))
+        Box::pin(ready(result))
     }
 
     /// Runs `work` once no transaction holds these resources, even if the future is dropped (CX-10). Then it wakes the
@@ -87,19 +87,19 @@ impl MemoryEngine {
             return Box::pin(ready(Err(Error::Closed)));
         }
 
-        let (answer, done) = oneshot::channel();
+        let (sender, done) = oneshot::channel();
         let shared = self.shared.clone();
         let by = shared.lock_manager.holder(self.number);
-        self.shared.lock_manager.with(by, resources, move |free| {
-            // `free` is an error if the resources will never be granted, such as when the handle closes.
-            let value = free.map(|()| {
-                let (now, mut wakes) = (shared.clock.now(), Vec::from_iter(wake));
+        self.shared.lock_manager.with(by, resources, move |granted| {
+            let value = granted.map(|()| {
+                let now = shared.clock.now();
+                let mut wakes = Vec::from_iter(wake);
                 let value = shared.state().change(now, &mut wakes, |state| work(state, now));
                 shared.wake(&wakes);
                 value
             });
             // Sending fails only if the caller has dropped the future.
-            let _gone = answer.send(value);
+            let _gone = sender.send(value);
             AfterWork::Release
         });
         Box::pin(async move { done.await.unwrap_or(Err(Error::Closed)) })
@@ -117,15 +117,11 @@ impl MemoryEngine {
     ) -> BoxFuture<'static, Result<bool>> {
         self.write(|state, now, wakes| {
             let is_awaited = state.jobs.is_awaited(claim.id);
-            let is_valid = state.jobs.held(queue, claim, now).is_some();
-            // `None` if the claim is not valid, and otherwise the result of `work`.
-            let sooner = is_valid.then(|| work(&mut state.jobs, now));
-            wakes.extend(
-                sooner
-                    .filter(|sooner| *sooner || is_awaited)
-                    .map(|_| channels::queue(queue)),
-            );
-            sooner.is_some()
+            let is_valid = state.jobs.claimed_job(queue, claim, now).is_some();
+            if is_valid && (work(&mut state.jobs, now) || is_awaited) {
+                wakes.push(channels::queue(queue));
+            }
+            is_valid
         })
     }
 }
@@ -145,8 +141,7 @@ pub(crate) fn cancel(jobs: &mut Jobs, queue: &Name, id: i64, wakes: &mut Vec<Cha
     cancelled.is_some()
 }
 
-/// Passes a report, the JSON of a running job's progress or result, to the job that has spawned it and to the queue's
-/// journal. Returns whether the claim is valid.
+/// Passes a report to the job's parent and to the queue's journal. Returns whether the claim is valid.
 pub(crate) fn add_report(
     state: &mut State,
     queue: &Name,
@@ -155,7 +150,7 @@ pub(crate) fn add_report(
     now: i64,
     wakes: &mut Vec<Channel>,
 ) -> bool {
-    if state.jobs.held(queue, claim, now).is_none() {
+    if state.jobs.claimed_job(queue, claim, now).is_none() {
         return false;
     }
 
@@ -171,7 +166,7 @@ pub(crate) fn add_report(
             error: job.last_error.clone(),
             report: report.decode().ok(),
         };
-        state.note(queue, &change, now, wakes);
+        state.add_to_journal(queue, &change, now, wakes);
     }
     true
 }

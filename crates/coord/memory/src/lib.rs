@@ -4,6 +4,10 @@
 //!
 //! It is written to be obviously right, not fast: it has no files and no indexes.
 //!
+//! Each subject has a folder with the same name as in `esker-coord-api`, whose `engine.rs` implements the subject's trait. All
+//! committed data is one `State` under a mutex. A call passes a closure to `MemoryEngine::view` or `write`, which runs it
+//! atomically with the state and the time, `now`. A `write` also gets `wakes`, the channels whose listeners are woken afterwards.
+//!
 //! ```
 //! use esker_coord_runtime::{QueueOptions, Store};
 //! use esker_coord_memory::{MemoryEngine, Options};

@@ -1,7 +1,6 @@
 //! Locks and their fences. The last fence of each name is never forgotten.
 //!
-//! A *fence* is a fencing token: a number that increases whenever a free or expired lock is acquired. Waiters take
-//! turns in a *line*, which `line.rs` manages.
+//! Waiters take turns in a line, which `line.rs` manages.
 
 mod engine;
 mod line;

@@ -1,6 +1,4 @@
 //! Schedules, and the next boundary of each.
-//!
-//! A *boundary* is a time at which a schedule is due. To *fire* a boundary is to enqueue its job.
 
 mod engine;
 
@@ -129,8 +127,6 @@ impl Schedules {
                 break;
             }
 
-            // `caught_up.fire` has the passed boundaries that get a job, and `caught_up.next` is where the schedule
-            // continues.
             let caught_up = schedule.fire(*next, now, &mut budget);
             for boundary in caught_up.fire {
                 jobs.enqueue(&schedule.queue, schedule.job_at(boundary), now);

@@ -1,7 +1,6 @@
 //! The contents of an in-memory store, and the handles that share it.
 //!
-//! A *handle* is one `MemoryEngine`, which stands in for one process. A *wake* is a hint to the listeners of a
-//! channel that they should read again. A *journal* is a stream that records every state change of a queue's jobs.
+//! A *handle* is one `MemoryEngine`, which stands in for one process.
 
 use std::{
     collections::BTreeMap,
@@ -40,13 +39,19 @@ impl State {
         self.jobs.settle_steps(now);
         wakes.extend(self.jobs.woken.drain(..).map(|queue| channels::queue(&queue)));
         for (queue, change) in self.jobs.changes_since(&before) {
-            self.note(&queue, &change, now, wakes);
+            self.add_to_journal(&queue, &change, now, wakes);
         }
         value
     }
 
     /// Adds a change to the journal of a queue, and adds the channels of that journal and of the job's end to `wakes`.
-    pub(crate) fn note(&mut self, queue: &Name, change: &JobChange, now: i64, wakes: &mut Vec<Channel>) {
+    pub(crate) fn add_to_journal(
+        &mut self,
+        queue: &Name,
+        change: &JobChange,
+        now: i64,
+        wakes: &mut Vec<Channel>,
+    ) {
         let journal = Name::journal(queue);
         let event = Payload::json(change).expect("a change is shallow");
         self.streams.publish(&journal, NewEvent::new(event), now);
@@ -91,7 +96,8 @@ impl Shared {
     pub(crate) fn attach(&self) -> (u64, WakeHub) {
         let mut hubs = lock(&self.hubs);
         hubs.last += 1;
-        let (number, hub) = (hubs.last, WakeHub::new());
+        let number = hubs.last;
+        let hub = WakeHub::new();
         hubs.open.insert(number, hub.clone());
         (number, hub)
     }

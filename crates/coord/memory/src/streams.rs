@@ -1,7 +1,4 @@
 //! Streams and the saved offsets of their consumers.
-//!
-//! An *offset* is an event's position in its stream, counted from 1. A consumer saves the offset of the last event
-//! that it has processed.
 
 mod engine;
 

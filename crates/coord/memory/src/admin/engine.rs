@@ -24,7 +24,6 @@ impl AdminEngine for MemoryEngine {
         self.view(|state, _| {
             let mut all = Owners::default();
             for (queue, owners) in &state.jobs.owners {
-                // A queue's gate is the limiter of its claims, and holds its settings.
                 all.queues.insert(
                     queue.to_string(),
                     (state.jobs.gate(queue).settings, owners.clone()),

@@ -1,24 +1,16 @@
 //! Bulk operations in slices (CX-16).
-//!
-//! A *slice* is the part of a bulk operation that one write handles, so that other writes can run in between. The
-//! caller selects the jobs or events, reads their sizes to cut them into slices, and then changes one slice at a
-//! time.
-//!
-//! A *dead* job has failed permanently. A *redrive* makes dead jobs pending again, and a *purge* deletes them. A
-//! *sweep* marks jobs as dead if they have expired or have no attempts left, and deletes dead jobs past their
-//! retention. To *trim* a stream is to delete its oldest events.
-//!
-//! `self.view` and `self.write` run a closure atomically on the store's state, with the current time in unix seconds.
-//! The third argument of a `write` closure collects the channels whose listeners are woken afterwards.
 
 use std::ops::RangeInclusive;
 
 use esker_coord_api::{
     BoxFuture, BulkAction, ItemSize, Job, JobSlice, JobState, Name, Result, SliceCounts, SliceEngine,
-    StepReset, StreamEngine as _, channels, death_reason,
+    StepReset, StreamEngine as _, channels,
 };
 
-use crate::{MemoryEngine, queues::is_past_retention};
+use crate::{
+    MemoryEngine,
+    queues::dead::{DeathCheck, is_past_retention},
+};
 
 /// Returns `true` if a bulk action applies to this job.
 fn qualifies(job: &Job, action: BulkAction, now: i64) -> bool {
@@ -26,8 +18,7 @@ fn qualifies(job: &Job, action: BulkAction, now: i64) -> bool {
     match action {
         BulkAction::Redrive | BulkAction::Purge => is_dead,
         BulkAction::Sweep if is_dead => is_past_retention(job, now),
-        // `true` asks for the rules of a sweep, which also takes expired jobs from their workers.
-        BulkAction::Sweep => death_reason(job, now, true).is_some(),
+        BulkAction::Sweep => DeathCheck::Sweep.reason(job, now).is_some(),
     }
 }
 
@@ -36,7 +27,6 @@ impl SliceEngine for MemoryEngine {
         false
     }
 
-    /// Returns the ids of the jobs that qualify, and the time of the selection.
     fn select_jobs(&self, queue: Name, action: BulkAction) -> BoxFuture<'_, Result<(Vec<i64>, i64)>> {
         self.view(|state, now| {
             let jobs = state.jobs.all();
@@ -58,8 +48,7 @@ impl SliceEngine for MemoryEngine {
             let mut counts = SliceCounts::default();
             match slice.action {
                 BulkAction::Redrive => {
-                    // All slices use the time of the selection as the start time, which keeps the jobs in order. The
-                    // default `StepReset` names no workflow step to restart from.
+                    // All slices use the time of the selection as the start time, which keeps the jobs in order.
                     counts.changed = jobs.redrive(queue, slice.selected_at, &StepReset::default(), is_wanted);
                     // A job stays dead if a live job has its unique key.
                     let stored = slice.ids.iter().filter_map(|id| jobs.get(queue, *id));
@@ -74,8 +63,6 @@ impl SliceEngine for MemoryEngine {
                 BulkAction::Sweep => {
                     counts.changed = jobs.sweep(queue, now, is_wanted);
                     if counts.changed > 0 {
-                        // `taken` tells workers that they may have lost a running job. `queue` tells them to look for
-                        // jobs to run.
                         wakes.extend([channels::taken(queue), channels::queue(queue)]);
                     }
                 }
@@ -84,8 +71,6 @@ impl SliceEngine for MemoryEngine {
         })
     }
 
-    /// Returns the sizes of the first `limit` events after the offset `after`, up to and including the offset
-    /// `horizon`.
     fn event_sizes(
         &self,
         stream: Name,
@@ -111,8 +96,6 @@ impl SliceEngine for MemoryEngine {
         self.trim_to(stream, *offsets.end())
     }
 
-    /// Like `trim_slice`, but keeps the events after `consumed`, the lowest offset that the stream's consumers have
-    /// saved. Returns the number of deleted events, and `consumed`.
     fn trim_consumed_slice(
         &self,
         stream: Name,

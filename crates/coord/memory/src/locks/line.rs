@@ -1,9 +1,6 @@
 //! The lines in which the waiters for locks take turns (CL-05).
 //!
-//! A free lock is reserved for the first waiter in its line. A waiter keeps its place by repeating its request, and
-//! loses it after `WAITER_TTL_S`. If the lock stays reserved for too long, a later waiter *overtakes* the waiters
-//! ahead, which may be frozen (CL-06). A *fence* is a fencing token: a number that increases whenever a free or
-//! expired lock is acquired.
+//! [`LockRequest`] and its module describe the rules. A waiter's position in `LockRow::line` is its ticket.
 
 use esker_coord_api::{
     Channel, LocalName, LockAttempt, LockReply, LockRequest, MAX_WAITERS_AHEAD, Name, WAITER_TTL_S,

@@ -1,21 +1,10 @@
-//! Claims in the in-memory engine: which jobs a worker gets under the queue's settings, and from when (CQ-02).
+//! Claims: which jobs a worker gets under the queue's settings, and from when (CQ-02).
 //!
-//! To *claim* is to take ready jobs for one worker until a deadline, which includes its last second. A job is *dead*
-//! once it has expired or used all attempts. Jobs with the same *serial key*, or of the same *tenant* (a customer),
-//! share a concurrency limit. Such a job can start only when it has a *slot*: one of the places under that limit.
+//! A claim first brings the queue up to date. It then sorts the claimable jobs, and takes as many as the [`Gate`] and the request's
+//! [`Admission`](esker_coord_api::Admission) allow.
 //!
-//! In a *fair* queue, keys and tenants take turns, so that one backlog cannot delay all others. Once a job has a slot,
-//! the next claim gives it its *turn*: it sets the job's start time (`run_at`) to now, which is behind the ready jobs.
-//! The job's `fair_round` is the number of that claim, and 0 until then.
-//!
-//! A queue's *gate* holds its settings, the state of its rate limit, and `round`, which numbers its claims.
-//!
-//! A *suspect* is a job on its last attempt whose previous attempt ended in a crash of the worker. If the queue has
-//! the setting `isolate`, a suspect runs alone, so that a further crash can be blamed on it (CJ-21).
-//!
-//! A `Row` is a job with the engine's private state. `is_held` is set while an open transaction has locked the job.
-//! `sleeps_on` is `Some` once the job has postponed itself (*snoozed*) or saved a partial result (a *step*). Such a job
-//! has begun, even if its `attempts` are 0.
+//! In a fair queue, keys and tenants take turns, so that one backlog cannot delay all others. Once a job has a place, the next
+//! claim gives it its *turn*: it sets the job's start time to now, which is behind the ready jobs.
 
 use esker_coord_api::{
     Budget, ClaimReply, ClaimRequest, Claimed, Crash, Gate, Job, JobState, LocalName, MAX_EXPIRED_PER_CLAIM,
@@ -23,7 +12,13 @@ use esker_coord_api::{
     is_claim_expired, is_claimable, is_spared,
 };
 
-use super::{Jobs, Row};
+use super::{Jobs, Row, dead::DeathCheck};
+
+/// The unexpired claims of a queue.
+struct ValidClaims {
+    count: i64,
+    first_deadline: Option<i64>,
+}
 
 impl Jobs {
     /// Claims the jobs of a request. `token` tells this claim from earlier claims of the same jobs.
@@ -40,29 +35,27 @@ impl Jobs {
             self.spare_last_attempts(queue, now);
         }
         // Bring the queue up to date: mark expired and exhausted jobs as dead, and wake the parent jobs that waited for
-        // them. `false` leaves an expired job alone while its claim is valid.
-        let dead = self.move_to_dead(queue, now, false, MAX_EXPIRED_PER_CLAIM, |_| true);
+        // them.
+        let dead = self.move_to_dead(queue, now, DeathCheck::Claim, MAX_EXPIRED_PER_CLAIM, |_| true);
         self.settle_steps(now);
         self.rewind(queue, now);
 
         let gate = self.gate(queue);
-        let (valid_claims, _) = self.valid_claims(queue, now);
-        // The number of jobs that the queue's limits let this claim take.
-        let room = gate.room(request.count, valid_claims, now);
+        let room = gate.room(request.count, self.valid_claims(queue, now).count, now);
         let waiting = self.waiting_for_others(queue);
         let mut claimable: Vec<&mut Row> = self
             .rows_mut(queue)
             .filter(|row| {
-                room > 0 && !row.is_held && is_claimable(&row.job, now) && !waiting.contains(&row.job.id)
+                room > 0 && !row.is_locked && is_claimable(&row.job, now) && !waiting.contains(&row.job.id)
             })
             .collect();
 
-        // A job that has gained its slot goes behind the jobs that were ready before (CQ-14).
+        // A job that has gained its place goes behind the jobs that were ready before (CQ-14).
         if gate.settings.fair {
             claimable.sort_by_key(|row| row.job.run_at);
             let new = claimable
                 .iter_mut()
-                .filter(|row| row.needs_slot() && row.fair_round <= 0 && row.job.state == JobState::Pending);
+                .filter(|row| row.needs_place() && row.fair_round <= 0 && row.job.state == JobState::Pending);
             for row in new.take(MAX_TURNS_PER_CLAIM) {
                 row.job.run_at = now;
                 row.fair_round = gate.round + 1;
@@ -73,20 +66,16 @@ impl Jobs {
             let (priority, run_at, id) = claim_sort_key(&row.job);
             (priority, run_at, row.fair_round, id)
         });
-        // `Budget` limits both the number of jobs and the total size of their payloads.
         let ready = Budget::new(room)
             .take(claimable.iter().map(|row| (&row.job, row.crash)), |(job, _)| {
                 job.payload.as_bytes().len()
             })
             .collect::<Vec<_>>();
-        // The request may stop at a suspect or a last attempt, which `risky` then describes. `count` is the number of
-        // jobs to claim.
         let (count, risky) = request.select(ready.into_iter(), gate.settings.isolate);
 
         let claim = |row: &mut Row| {
             row.token = token;
-            // A job gives up its unique key when it starts, unless it keeps the key while it runs.
-            if let Some(key) = row.unique.take_if(|(_, keeps)| !*keeps) {
+            if let Some(key) = row.unique.take_if(|unique| !unique.lasts_until_done) {
                 row.former_unique = Some(key);
             }
             let job = &mut row.job;
@@ -126,7 +115,7 @@ impl Jobs {
     /// have caused the crash (CJ-47). The job becomes a suspect.
     fn spare_last_attempts(&mut self, queue: &Name, now: i64) {
         for row in self.rows_mut(queue) {
-            if !row.is_held && is_spared(&row.job, row.crash, now) {
+            if !row.is_locked && is_spared(&row.job, row.crash, now) {
                 row.job.attempts = row.job.options.max_attempts - 1;
                 row.crash = Some(Crash::Worker);
             }
@@ -158,12 +147,12 @@ impl Jobs {
         let ready = self
             .all()
             .filter(|job| job.queue == *queue && is_claimable(job, now) && !waiting.contains(&job.id));
-        // The priority is unknown if a job is about to die, because its slot may go to a more urgent job.
+        // The priority is unknown if a job is about to die, because its place may go to a more urgent job.
         let is_known = self.next_death(queue, now) != Some(now);
-        let (held, deadline) = self.valid_claims(queue, now);
+        let claims = self.valid_claims(queue, now);
         let behind_tenant = self.lacking_tenant_place(queue).first().and_then(|row| {
             self.gate(queue)
-                .allows_from(row.job.run_at.max(now), held, deadline)
+                .allows_from(row.job.run_at.max(now), claims.count, claims.first_deadline)
         });
         QueuePoll::new(
             self.next_work(queue, now),
@@ -184,8 +173,8 @@ impl Jobs {
         let Some(gate) = self.gates.get_mut(queue).filter(|gate| is_ahead(gate, now)) else {
             return;
         };
-        // These fields are the time at which the rate allows the next claim. They are unrelated to the slots of jobs.
-        (gate.slot_second, gate.slot_part) = (0, 0);
+        gate.slot_second = 0;
+        gate.slot_part = 0;
 
         for row in self
             .rows_mut(queue)
@@ -211,16 +200,16 @@ impl Jobs {
         gate.settings
     }
 
-    /// The number of the queue's valid claims, and their first deadline.
-    fn valid_claims(&self, queue: &Name, now: i64) -> (i64, Option<i64>) {
+    fn valid_claims(&self, queue: &Name, now: i64) -> ValidClaims {
         let deadlines = self
             .all()
             .filter(|job| job.queue == *queue)
             .filter_map(|job| job.claim_expires_at);
-        let valid = deadlines.filter(|deadline| *deadline >= now);
-        valid.fold((0, None), |(held, first), deadline| {
-            (held + 1, Some(deadline.min(first.unwrap_or(deadline))))
-        })
+        let valid: Vec<i64> = deadlines.filter(|deadline| *deadline >= now).collect();
+        ValidClaims {
+            count: i64::try_from(valid.len()).unwrap_or(i64::MAX),
+            first_deadline: valid.into_iter().min(),
+        }
     }
 
     /// The earliest time, not before `now`, at which a claim may get a job. `None` without such a job, or if the queue
@@ -240,9 +229,9 @@ impl Jobs {
                 JobState::Dead => return None,
             };
             let time = time.max(now);
-            // A job with a slot counts even if it will be dead by then: the claim that marks it as dead frees the slot,
+            // A job with a place counts even if it will be dead by then: the claim that marks it as dead frees the place,
             // and can take the next job.
-            (is_claimable(job, time) || row.needs_slot()).then_some(time)
+            (is_claimable(job, time) || row.needs_place()).then_some(time)
         };
 
         let rows = self.rows.values().filter(|row| row.job.queue == *queue);
@@ -252,8 +241,9 @@ impl Jobs {
             .min()?;
 
         // The queue's settings may delay the job further.
-        let (held, deadline) = self.valid_claims(queue, now);
-        self.gate(queue).allows_from(ready, held, deadline)
+        let claims = self.valid_claims(queue, now);
+        self.gate(queue)
+            .allows_from(ready, claims.count, claims.first_deadline)
     }
 
     /// The time at which a claim next marks a job as dead.

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, ops::RangeBounds};
 
 use esker_coord_api::{AbsenceReason, BlockedKeys, JobState, Name, REMEMBERED_IDS};
 
-use super::{Jobs, Row};
+use super::{DoneJob, Jobs, Row};
 
 /// The notes about removed jobs: whether each was cancelled.
 #[derive(Clone, Default)]
@@ -83,7 +83,7 @@ impl Jobs {
 
     /// Deletes up to `limit` of a queue's done jobs that had ended by `until`, and returns their number.
     pub(super) fn delete_done(&mut self, queue: &Name, limit: usize, until: i64) -> usize {
-        let is_old = |_: &i64, (row, done_at): &mut (Row, i64)| row.job.queue == *queue && *done_at <= until;
+        let is_old = |_: &i64, done: &mut DoneJob| done.row.job.queue == *queue && done.done_at <= until;
         let old = self.done.extract_if(.., is_old).take(limit);
         old.map(|(id, _)| self.removals.note(id, false)).count()
     }

@@ -9,7 +9,7 @@ use esker_coord_api::{
 use crate::{
     MemoryEngine,
     engine::{ack, add_report, cancel},
-    transactions::transaction::keys,
+    transactions::transaction::key_resources,
 };
 
 impl QueueEngine for MemoryEngine {
@@ -26,7 +26,7 @@ impl QueueEngine for MemoryEngine {
         self.with_claim(&queue, &claim, |jobs, now| {
             let deadline = now.saturating_add(extend);
             let before = jobs
-                .held(&queue, &claim, now)
+                .claimed_job(&queue, &claim, now)
                 .and_then(|job| job.claim_expires_at.replace(deadline));
             // If the claim now ends earlier, the job may become claimable sooner.
             before.is_some_and(|before| deadline < before)
@@ -68,7 +68,6 @@ impl QueueEngine for MemoryEngine {
 
     fn sweep_expired(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
         self.write(|state, now, wakes| {
-            // `moved` counts the jobs that became dead. `|_| true` selects all jobs of the queue.
             let moved = state.jobs.sweep(&queue, now, |_| true);
             if moved > 0 {
                 wakes.extend([channels::taken(&queue), channels::queue(&queue)]);
@@ -112,7 +111,6 @@ impl QueueEngine for MemoryEngine {
 
     fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
         self.write(|state, now, wakes| {
-            // Make all dead jobs of the queue pending again.
             let redriven = state.jobs.redrive(&queue, now, &StepReset::default(), |_| true);
             wakes.extend((redriven > 0).then(|| channels::queue(&queue)));
             redriven
@@ -125,7 +123,7 @@ impl QueueEngine for MemoryEngine {
 
     fn enqueue(&self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         self.write_holding(
-            keys(&queue, &jobs),
+            key_resources(&queue, &jobs),
             Some(channels::queue(&queue)),
             move |state, now| {
                 let enqueue = |job| state.jobs.enqueue(&queue, job, now);
@@ -135,7 +133,7 @@ impl QueueEngine for MemoryEngine {
     }
 
     fn enqueue_or_find(&self, queue: Name, job: CheckedJob) -> BoxFuture<'_, Result<Enqueued>> {
-        let resources = keys(&queue, std::slice::from_ref(&job));
+        let resources = key_resources(&queue, std::slice::from_ref(&job));
         self.write_holding(resources, Some(channels::queue(&queue)), move |state, now| {
             let last_id = state.jobs.last_id;
             let id = state.jobs.enqueue(&queue, job, now);
@@ -146,8 +144,7 @@ impl QueueEngine for MemoryEngine {
 
     fn find_by_key(&self, queue: Name, kind: KeyKind, key: String) -> BoxFuture<'_, Result<Option<i64>>> {
         self.view(|state, now| match kind {
-            // `holder` finds the live job that has the unique key.
-            KeyKind::Unique => state.jobs.holder(&queue, &key).map(|row| row.job.id),
+            KeyKind::Unique => state.jobs.unique_key_holder(&queue, &key).map(|row| row.job.id),
             KeyKind::Idempotency => state.jobs.idempotency_keys.find(&queue, &key, now),
         })
     }
@@ -211,8 +208,7 @@ impl QueueEngine for MemoryEngine {
 
     fn set_attempts(&self, queue: Name, claim: Claim, attempts: i64) -> BoxFuture<'_, Result<()>> {
         self.write(|state, now, _| {
-            // `held` returns the job only if the claim is still valid.
-            if let Some(job) = state.jobs.held(&queue, &claim, now) {
+            if let Some(job) = state.jobs.claimed_job(&queue, &claim, now) {
                 job.attempts = attempts;
             }
         })

@@ -1,11 +1,7 @@
 //! The changes of jobs that go into their queues' journals (CJ-15).
 //!
-//! A *journal* is a stream that records every state change of a queue's jobs. No operation writes to a journal itself.
-//! The in-memory engine takes a snapshot of the journaled jobs before each operation, and afterwards derives the
-//! changes from the difference.
-//!
-//! `Jobs` holds all jobs, each in a `Row`. A *claim* is a worker's temporary hold on a running job. A done or cancelled
-//! job leaves `rows`. A *dead* job, which has failed permanently, stays there until it is purged.
+//! No operation writes to a journal itself. The engine takes a snapshot of the journaled jobs before each operation, and afterwards
+//! derives the changes from the difference.
 
 use std::{collections::BTreeMap, mem::take};
 

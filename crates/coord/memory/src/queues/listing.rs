@@ -25,7 +25,7 @@ impl Jobs {
             let done = self
                 .done
                 .values()
-                .map(|(row, at)| (row, JobList::Done, Some(*at)));
+                .map(|done| (&done.row, JobList::Done, Some(done.done_at)));
             let selected = others
                 .chain(done)
                 .filter(|(row, state, _)| states.contains(state) && is_selected(row));

@@ -1,13 +1,4 @@
 //! The methods of `Jobs` for operators (details, lists, search, activity) and for retention.
-//!
-//! `Jobs` has all jobs of the in-memory engine. `self.rows` has the *live* jobs, which wait or run, and the *dead*
-//! ones, which have failed permanently or expired. `self.done` has the done jobs that their queues keep, each with the
-//! time of its end. Times are Unix seconds.
-//!
-//! A *step* is a named part of a job whose result is saved, so that later attempts skip it. A step can sleep, or start
-//! a child job. A *serial key* and a *tenant* (a customer) each limit how many of their jobs run at once, so such a job
-//! needs one of their *slots* to start. A *unique key* deduplicates jobs. `Row::former_unique` has that key once the
-//! job has given it up.
 
 use std::cmp::Reverse;
 
@@ -22,7 +13,7 @@ use super::{Jobs, Row};
 impl Jobs {
     /// A live, dead or done job.
     fn stored(&self, id: i64) -> Option<&Row> {
-        self.rows.get(&id).or_else(|| Some(&self.done.get(&id)?.0))
+        self.rows.get(&id).or_else(|| Some(&self.done.get(&id)?.row))
     }
 
     pub(crate) fn queue_of(&self, id: i64) -> Option<&Name> {
@@ -30,7 +21,7 @@ impl Jobs {
     }
 
     /// True if the queue has this job, whether live, dead or done. Only then are its steps visible.
-    pub(crate) fn has_steps(&self, queue: &Name, id: i64) -> bool {
+    pub(crate) fn has_job(&self, queue: &Name, id: i64) -> bool {
         self.queue_of(id) == Some(queue)
     }
 
@@ -43,16 +34,15 @@ impl Jobs {
             return false;
         }
 
-        // `names` lists the steps that the job sleeps on. `wake` then sets its `run_at` to now.
-        let names = self.sleeps_on(id, now).cloned().unwrap_or_default();
-        self.steps.end_sleeps(id, &names, now);
+        let sleeps_on = self.sleeps_on(id, now).cloned().unwrap_or_default();
+        self.steps.end_sleeps(id, &sleeps_on, now);
         self.wake(id, now);
         true
     }
 
     /// A job and its descendants, each with its queue.
     pub(crate) fn family(&self, queue: &Name, id: i64) -> Vec<(Name, i64)> {
-        let mut left = Vec::from_iter(self.has_steps(queue, id).then_some(id));
+        let mut left = Vec::from_iter(self.has_job(queue, id).then_some(id));
         let mut family = Vec::new();
         while let Some(id) = left.pop() {
             left.extend(self.steps.children_of(id));
@@ -64,7 +54,6 @@ impl Jobs {
     /// Deletes old done jobs, dead jobs and idempotency keys, at most `MAX_PRUNED` of each. Returns the greatest of
     /// the three counts, which tells the caller whether more may be left.
     pub(crate) fn prune(&mut self, queue: &Name, now: i64) -> usize {
-        // `keep_done_s` and `keep_dead_s` in the queue's settings are the seconds for which it keeps such jobs.
         let settings = self.gate(queue).settings;
         let is_over = |ended: i64, kept: i64| ended.saturating_add(kept) <= now;
         let is_old_dead = |Row { job, .. }: &Row| {
@@ -87,11 +76,11 @@ impl Jobs {
         done.max(dead).max(keys)
     }
 
-    /// Adds counts of job runs to the current minute, and forgets the minutes that are too old. The keys of
-    /// `self.activity` are a queue and a minute.
+    /// Adds counts of runs to the current minute, and forgets the minutes that are too old.
     pub(crate) fn add_activity(&mut self, queue: Name, activity: Activity, now: i64) {
         let minute = now.div_euclid(60);
-        self.activity.retain(|key, _| minute - key.1 < ACTIVITY_MINUTES);
+        self.activity
+            .retain(|(_, earlier), _| minute - earlier < ACTIVITY_MINUTES);
         self.activity.entry((queue, minute)).or_default().add(activity);
     }
 
@@ -111,7 +100,7 @@ impl Jobs {
     pub(crate) fn details(&self, queue: &Name, id: i64, now: i64) -> Option<JobDetails> {
         let row = self.stored(id).filter(|row| row.job.queue == *queue)?;
 
-        let done_at = self.done.get(&id).map(|(_, done_at)| *done_at);
+        let done_at = self.done.get(&id).map(|done| done.done_at);
         let mut facts = JobFacts {
             now,
             done_at,
@@ -128,12 +117,11 @@ impl Jobs {
         facts.serial_holders = self.serial_holders(row).map(first_ten);
         facts.tenant_holders = self.tenant_holders(row).map(first_ten);
 
-        // The parent is the job whose step has started this one.
-        facts.parent = self.steps.parent(id).and_then(|(job, step)| {
+        facts.parent = self.steps.parent(id).and_then(|step| {
             Some(Parent {
-                queue: self.queue_of(*job)?.to_string(),
-                id: *job,
-                step: step.clone(),
+                queue: self.queue_of(step.job)?.to_string(),
+                id: step.job,
+                step: step.name.clone(),
             })
         });
         Some(JobDetails::new(row.job.clone(), facts))
@@ -143,8 +131,8 @@ impl Jobs {
     pub(crate) fn scan(&self, queue: &Name, list: JobList, now: i64) -> JobScan {
         // The only list without a phase is that of the done jobs, which has the newest first.
         let JobList::In(phase) = list else {
-            let done = self.done.values().filter(|(row, _)| row.job.queue == *queue);
-            let mut done: Vec<_> = done.map(|(row, done_at)| (row.job.id, *done_at)).collect();
+            let done = self.done.values().filter(|done| done.row.job.queue == *queue);
+            let mut done: Vec<_> = done.map(|done| (done.row.job.id, done.done_at)).collect();
             done.sort_by_key(|(id, done_at)| Reverse((*done_at, *id)));
             return JobScan::of(list, done, now);
         };
@@ -202,7 +190,7 @@ impl Jobs {
             .rows
             .values()
             .rev()
-            .chain(self.done.values().rev().map(|(row, _)| row));
+            .chain(self.done.values().rev().map(|done| &done.row));
         let jobs = rows
             .filter(is_found)
             .take(MAX_FOUND)

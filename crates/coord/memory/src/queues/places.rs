@@ -170,7 +170,7 @@ impl Jobs {
             let job = &self.rows.get(id)?.job;
             Some((job.serial_key.as_ref()?, job.queue.key_space()))
         };
-        let ancestors = std::iter::successors(Some(parent), |job| Some(self.steps.parent(*job)?.0));
+        let ancestors = std::iter::successors(Some(parent), |job| Some(self.steps.parent(*job)?.job));
         let held: Vec<_> = ancestors.filter_map(|job| key_of(&job)).collect();
         let (key, _) = children
             .iter()

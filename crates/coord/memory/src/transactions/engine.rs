@@ -11,7 +11,8 @@ use crate::{MemoryEngine, transactions::transaction::MemoryTransaction};
 
 impl TransactionEngine for MemoryEngine {
     fn begin(&self) -> BoxFuture<'_, Result<Box<dyn EngineTransaction>>> {
-        let (shared, number) = (self.shared.clone(), self.number);
+        let shared = self.shared.clone();
+        let number = self.number;
         self.view(move |_, _| {
             let transaction: Box<dyn EngineTransaction> = Box::new(MemoryTransaction::new(shared, number));
             transaction

@@ -27,7 +27,7 @@ pub(crate) enum Resource {
 /// A transaction or a single write that can hold resources.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Holder {
-    /// The number of the `MemoryEngine` that it belongs to. Several such *handles* can share one store.
+    /// The number of the `MemoryEngine` that it belongs to.
     pub(crate) handle: u64,
     number: u64,
 }

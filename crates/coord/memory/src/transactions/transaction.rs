@@ -8,11 +8,7 @@
 //!
 //! - The transaction *holds* a `Resource` of the `LockManager`, and others who need that resource wait. A resource is
 //!   the next offset of a stream (CS-04), the saved offset of a consumer (CS-06), or a key that deduplicates jobs.
-//! - It sets a flag on a job (`Jobs::hold`, `Jobs::set_held`), so that no worker can claim that job. Nobody waits.
-//!
-//! A *claim* is a worker's temporary, exclusive right to run a job, and an *acknowledgement* completes a claimed job. A
-//! *step* is a named part of a job whose result is saved, so that later attempts skip it. To *wake* a channel is to
-//! tell its listeners that something has changed.
+//! - It *locks* a job (`Row::is_locked`), so that no worker can claim that job. Nobody waits.
 
 use std::{
     any::Any,
@@ -33,10 +29,10 @@ use tokio::sync::oneshot;
 use super::lock_manager::{AfterWork, Holder, LockManager, Resource, deadlock};
 use crate::{
     engine::cancel,
-    queues::{Placement, Row},
+    queues::{Row, enqueue::Placement},
     schedules::Schedules,
     state::{Shared, State},
-    workflows::steps,
+    workflows::step_calls,
 };
 
 /// A change, applied to the state as it is at that moment.
@@ -111,12 +107,15 @@ impl MemoryTransaction {
     async fn hold(&mut self, resource: Resource) -> Result<()> {
         self.check()?;
 
-        let (answer, held) = oneshot::channel();
-        let waiting = AbandonOnDrop(&self.shared.lock_manager, self.holder);
+        let (sender, held) = oneshot::channel();
+        let waiting = AbandonOnDrop {
+            lock_manager: &self.shared.lock_manager,
+            holder: self.holder,
+        };
         self.shared
             .lock_manager
             .with(self.holder, vec![resource], move |granted| {
-                let _gone = answer.send(granted);
+                let _gone = sender.send(granted);
                 AfterWork::Keep
             });
         let held = held.await.unwrap_or(Err(Error::Closed));
@@ -166,11 +165,9 @@ impl MemoryTransaction {
             return Ok(first);
         }
 
-        // The placement says what happens at the commit. With `New`, the job is stored, and may replace the job that
-        // has its unique key. With `Taken`, the job that has the key stays, and the new one is dropped.
         let mut state = self.shared.state();
         let placement = match job.keys.unique() {
-            None => Placement::New(None),
+            None => Placement::New { replaced: None },
             Some(_) => {
                 let mut own = state.clone();
                 self.apply(&mut own);
@@ -180,15 +177,15 @@ impl MemoryTransaction {
 
         // Workers must not claim the job that has the key, or the placement would be wrong at the commit.
         let key_holder = match placement {
-            Placement::New(replaced) => replaced,
-            Placement::Taken(id, _) => Some(id),
+            Placement::New { replaced } => replaced,
+            Placement::Taken { holder, .. } => Some(holder),
         };
         self.locked_jobs
-            .extend(key_holder.filter(|id| state.jobs.hold(*id)));
+            .extend(key_holder.filter(|id| state.jobs.try_lock(*id)));
         let id = match placement {
             // The id is used up even if the transaction is rolled back.
-            Placement::New(_) => state.jobs.next_id(),
-            Placement::Taken(id, _) => id,
+            Placement::New { .. } => state.jobs.next_id(),
+            Placement::Taken { holder, .. } => holder,
         };
         drop(state);
 
@@ -201,18 +198,18 @@ impl MemoryTransaction {
 
     /// Records a change of the schedules, and returns what it gives at present.
     fn change_schedules<T>(&mut self, change: impl Fn(&mut Schedules) -> T + Send + 'static) -> Result<T> {
-        let answer = self.view(|state| change(&mut state.schedules))?;
+        let result = self.view(|state| change(&mut state.schedules))?;
         self.record(Some(channels::schedules()), move |state| {
             drop(change(&mut state.schedules));
         })?;
-        Ok(answer)
+        Ok(result)
     }
 
     /// Lets the workers claim the locked jobs again.
     fn release_jobs(&self, state: &mut State) {
         self.locked_jobs
             .iter()
-            .for_each(|id| state.jobs.set_held(*id, false));
+            .for_each(|id| state.jobs.set_locked(*id, false));
     }
 
     fn apply(&self, state: &mut State) {
@@ -224,7 +221,7 @@ impl MemoryTransaction {
 
 /// Returns the resources to hold while these jobs are enqueued: their idempotency keys (CJ-34), and then their unique
 /// keys (CJ-12). The idempotency keys are sorted, so that two batches take them in the same order.
-pub(crate) fn keys(queue: &Name, jobs: &[CheckedJob]) -> Vec<Resource> {
+pub(crate) fn key_resources(queue: &Name, jobs: &[CheckedJob]) -> Vec<Resource> {
     let key = |job: &CheckedJob| Some(Resource::Key(queue.clone(), job.keys.unique()?.0.to_owned()));
     let sorted: BTreeSet<_> = jobs
         .iter()
@@ -237,18 +234,21 @@ pub(crate) fn keys(queue: &Name, jobs: &[CheckedJob]) -> Vec<Resource> {
 }
 
 /// Withdraws a holder's waiting request from the lock manager, in case the future that awaits it is dropped.
-struct AbandonOnDrop<'h>(&'h LockManager, Holder);
+struct AbandonOnDrop<'h> {
+    lock_manager: &'h LockManager,
+    holder: Holder,
+}
 
 impl Drop for AbandonOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.abandon(self.1);
+        self.lock_manager.abandon(self.holder);
     }
 }
 
 impl EngineEffects for MemoryTransaction {
     fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         Box::pin(async move {
-            for resource in keys(&queue, &jobs) {
+            for resource in key_resources(&queue, &jobs) {
                 self.hold(resource).await?;
             }
             let enqueue = |job| self.enqueue_one(&queue, job);
@@ -290,7 +290,7 @@ impl EngineEffects for MemoryTransaction {
 
             let mut state = self.shared.state();
             let ids = cancelled.iter().map(|(_, id)| *id);
-            self.locked_jobs.extend(ids.filter(|id| state.jobs.hold(*id)));
+            self.locked_jobs.extend(ids.filter(|id| state.jobs.try_lock(*id)));
             drop(state);
 
             self.wakes.append(&mut wakes);
@@ -389,17 +389,17 @@ impl EngineEffects for MemoryTransaction {
 
     fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         Box::pin(async move {
-            for resource in steps::resources(&call) {
+            for resource in step_calls::resources(&call) {
                 self.hold(resource).await?;
             }
             let now = self.shared.clock.now();
             let reply = self.view(|state| state.jobs.step(&call, now))?;
 
-            // `call`, an operation on one step, has only run on a clone. The commit repeats it without checking the
+            // The call has only run on a clone. The commit repeats it without checking the
             // claim, so the job is locked until then, and no other worker can take it over.
             if reply != StepReply::Refused {
                 if call.claim().is_some() {
-                    self.shared.state().jobs.set_held(call.job, true);
+                    self.shared.state().jobs.set_locked(call.job, true);
                     self.locked_jobs.push(call.job);
                 }
                 self.record(None, move |state| drop(state.jobs.step_unchecked(&call, now)))?;
@@ -423,7 +423,7 @@ impl EngineTransaction for MemoryTransaction {
             return Box::pin(ready(Err(error)));
         }
 
-        let (answer, committed) = oneshot::channel();
+        let (sender, committed) = oneshot::channel();
         let shared = self.shared.clone();
         let by = self.holder;
         let streams = mem::take(&mut self.published).into_keys().map(Resource::Stream);
@@ -444,7 +444,7 @@ impl EngineTransaction for MemoryTransaction {
                 self.shared.wake(&self.wakes);
                 self.committed = true;
             }
-            let _gone = answer.send(granted);
+            let _gone = sender.send(granted);
             AfterWork::Release
         });
         Box::pin(async move { committed.await.unwrap_or(Err(Error::Closed)) })
@@ -461,7 +461,7 @@ impl Drop for MemoryTransaction {
         // A successful commit has released the jobs, and releases the resources through `AfterWork::Release`.
         if !self.committed {
             let mut state = self.shared.state();
-            self.acked.iter().for_each(|id| state.jobs.set_held(*id, false));
+            self.acked.iter().for_each(|id| state.jobs.set_locked(*id, false));
             self.release_jobs(&mut state);
             drop(state);
             self.shared.lock_manager.release(self.holder);

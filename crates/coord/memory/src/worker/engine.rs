@@ -1,10 +1,6 @@
 //! The engine's calls for a worker's registration and maintenance.
 //!
-//! A queue's *activity* is its counts of runs per minute. To *prune* a queue is to delete what is past its retention,
-//! including old entries of its *journal*, the stream of its jobs' state changes.
-//!
-//! `self.view` and `self.write` run a closure atomically on the store's state, with the current time in unix seconds.
-//! The third argument of a `write` closure collects the channels whose listeners are woken afterwards.
+//! To *prune* a queue is to delete what is past its retention.
 
 use esker_coord_api::{
     Activity, BoxFuture, MAX_PRUNED, Name, NextTime, Result, StreamEvent, WorkerEngine, next_pruning,
@@ -37,9 +33,9 @@ impl WorkerEngine for MemoryEngine {
 /// Deletes some of what a queue no longer keeps, and returns when to do so again.
 fn prune(state: &mut State, queue: &Name, now: i64) -> NextTime {
     let journal = Name::journal(queue);
-    // The gate has the queue's settings. `kept` is the journal's retention in seconds, and `None` keeps all entries.
-    let kept = state.jobs.gate(queue).settings.keep_journal_s;
-    let is_old = |event: &&StreamEvent| kept.is_some_and(|kept| event.created_at.saturating_add(kept) <= now);
+    let retention_s = state.jobs.gate(queue).settings.keep_journal_s;
+    let is_old =
+        |event: &&StreamEvent| retention_s.is_some_and(|kept| event.created_at.saturating_add(kept) <= now);
     let old: Vec<_> = state
         .streams
         .after(&journal, 0)

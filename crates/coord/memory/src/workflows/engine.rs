@@ -4,19 +4,19 @@ use esker_coord_api::{
     BoxFuture, Child, Name, Result, Step, StepCall, StepReply, StepReset, WorkflowEngine, channels,
 };
 
-use crate::{MemoryEngine, engine::cancel, workflows::steps};
+use super::steps::StepKey;
+use crate::{MemoryEngine, engine::cancel, workflows::step_calls};
 
 impl WorkflowEngine for MemoryEngine {
     fn step(&self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
-        // A step is a named part of a job whose result is saved, so that later attempts skip it.
-        let resources = steps::resources(&call);
+        let resources = step_calls::resources(&call);
         // No channel is named, because `State::change` wakes the queues of the jobs that the step affects.
         self.write_holding(resources, None, move |state, now| state.jobs.step(&call, now))
     }
 
     fn steps(&self, queue: Name, job: i64, after: String) -> BoxFuture<'_, Result<Option<Vec<Step>>>> {
         self.view(|state, _| {
-            let exists = state.jobs.has_steps(&queue, job);
+            let exists = state.jobs.has_job(&queue, job);
             exists.then(|| state.jobs.steps_after(&queue, job, &after))
         })
     }
@@ -29,7 +29,11 @@ impl WorkflowEngine for MemoryEngine {
         after: i64,
         limit: usize,
     ) -> BoxFuture<'_, Result<Vec<Child>>> {
-        self.view(|state, _| state.jobs.children(&queue, (job, &step), after, limit))
+        self.view(|state, _| {
+            state
+                .jobs
+                .children(&queue, &StepKey::new(job, step.as_str()), after, limit)
+        })
     }
 
     fn redrive(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>> {
