@@ -7,4 +7,5 @@ mod listing;
 pub(crate) mod rewind;
 mod slices;
 pub(crate) mod snapshots;
+mod table_sql;
 mod tables;

@@ -12,10 +12,11 @@ use crate::{
     Error, SCHEMA,
     queues::results::ReportResult,
     queues::{
-        Enqueue, acks::Ack, batch_claims::BatchPolicy, bookmarks::SnapshotWatch, exchange::ExchangeCall,
+        acks::Ack, batch_claims::BatchPolicy, bookmarks::SnapshotWatch, enqueue::Enqueue,
+        exchange::ExchangeCall,
     },
     secrets,
-    streams::{Publish, newest_offsets::NewestOffset},
+    streams::{append::Publish, newest_offsets::NewestOffset},
     workflows::step_batches::{LoadSteps, SaveStep},
 };
 
@@ -25,17 +26,13 @@ pub struct PostgresEngine {
     pub(crate) publishes: Batcher<Publish>,
     pub(crate) newest_offsets: Batcher<NewestOffset>,
     pub(crate) enqueues: Batcher<Enqueue>,
-    /// Calls that acknowledge a worker's finished jobs and claim new ones.
     pub(crate) exchanges: Batcher<ExchangeCall>,
-    /// Detects an old snapshot that blocks the vacuum, so that claims can skip the rows of finished jobs.
-    pub(crate) snapshots: Arc<SnapshotWatch>,
+    pub(crate) snapshot_watch: Arc<SnapshotWatch>,
     pub(crate) batch_policy: BatchPolicy,
     pub(crate) acks: Batcher<Ack>,
-    /// Calls that save the result of a workflow step.
-    pub(crate) saves: Batcher<SaveStep>,
+    pub(crate) step_saves: Batcher<SaveStep>,
     pub(crate) results: Batcher<ReportResult>,
-    /// Calls that read the saved steps of a job.
-    pub(crate) loads: Batcher<LoadSteps>,
+    pub(crate) step_loads: Batcher<LoadSteps>,
 }
 
 impl PostgresEngine {
@@ -54,12 +51,12 @@ impl PostgresEngine {
             newest_offsets: Batcher::new(&database),
             enqueues: Batcher::new(&database),
             exchanges: Batcher::new(&database),
-            snapshots: Arc::default(),
+            snapshot_watch: Arc::default(),
             batch_policy: BatchPolicy::default(),
             acks: Batcher::new(&database),
-            saves: Batcher::new(&database),
+            step_saves: Batcher::new(&database),
             results: Batcher::new(&database),
-            loads: Batcher::new(&database),
+            step_loads: Batcher::new(&database),
             database,
         }
     }
@@ -91,7 +88,7 @@ impl PostgresEngine {
 }
 
 /// Submits a call to a batcher, so that it shares a statement and a commit with others of its kind.
-pub(crate) fn share<C: Call>(batcher: &Batcher<C>, call: C) -> BoxFuture<'_, Result<C::Answer>> {
+pub(crate) fn submit<C: Call>(batcher: &Batcher<C>, call: C) -> BoxFuture<'_, Result<C::Answer>> {
     Box::pin(async move { Ok(batcher.submit(call).await.map_err(Error::from)?) })
 }
 

@@ -1,7 +1,6 @@
 //! Internal to Esker. Applications use `esker-coord`.
 //!
-//! The coordination store on PostgreSQL 14 or newer, where many hosts share one database. A *wake* is a hint to
-//! listeners that something has committed.
+//! The coordination store on PostgreSQL 14 or newer, where many hosts share one database.
 //!
 //! A [`PostgresEngine`] has streams, queues, locks, wakes and schedules; consumers use it through
 //! a `Store`. Frequent operations are functions in the database. Calls that are made at the same time share a
@@ -28,12 +27,10 @@
 //! Each subject, such as queues or streams, has a folder with the same name as in `esker-coord-api`. Its
 //! `engine.rs` implements the subject's trait.
 //!
-//! A *claim* is a worker's temporary hold on a job. *Effects* are the jobs, events and notifications that commit with a
-//! transaction. Jobs with the same *serial key* run in order. A *journal* is a stream of a queue's state changes.
-//!
 //! The SQL functions that a module's statements call are in the `.sql` files beside it.
 //!
 //! - `schema.rs`: the list of functions and upgrades. `schema/tables.sql` has the tables.
+//! - `queues/enqueue.rs` and `streams/append.rs`: enqueues and publishes with group commit.
 //! - `queues/exchange.rs`: a worker's acknowledgements and claims in one statement.
 //! - `single_row.rs`: shorter statements for a batch of one.
 //! - `queues/bookmarks.rs`: claims and polls while an old snapshot blocks the vacuum.
@@ -41,6 +38,19 @@
 //! - `schema/plain.sql`, `queues/bulk.sql` and `worker/workers.sql`: the SQL interface for other programs.
 //! - `queues/keys.sql` and `queues/journal.sql`: unique and serial keys, and journals. The statements that change a job
 //!   maintain them, where SQLite uses triggers.
+//!
+//! # Conventions
+//!
+//! - In a statement, the database handle replaces `{schema}` with the store's schema.
+//! - `database.now()` is the time of a test's clock. It is `None` otherwise, and the SQL function `clock` then reads the server's.
+//! - `OFFSET 0` keeps the planner from merging a subquery into the outer query, so that it reads the clock only once, for example.
+//! - Live, dead and done jobs each have their own table.
+//! - Free text passes through `text.rs`, because PostgreSQL rejects NUL.
+//! - `write_waiting` runs a statement that may wait for another transaction's locks. `read_planned` with `Planner::ByIndex` and
+//!   `Duration::MAX` forces index scans, without a time limit.
+//! - `note_dead_rows` counts obsolete row versions for the vacuum. It has nothing to do with dead jobs.
+//! - Concurrent values of one [`Call`](esker_db_postgres::Call) type form a batch. It first tries `run_unless_held`, which never
+//!   waits. Each call that this leaves out moves to its lane, where `run` may wait without delaying other calls.
 
 mod admin;
 mod engine;

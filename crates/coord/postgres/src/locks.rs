@@ -1,11 +1,6 @@
 //! Locks, which expire and have fencing tokens (CL-*).
 //!
-//! A *fence* is a fencing token: a number that increases whenever a free or expired lock is acquired. Waiters take
-//! turns in a *line*, which `line.rs` manages.
-//!
-//! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
-//! `None`, for which the SQL function `clock` reads the server's time. `DatabaseError::Lost` reports a reply that
-//! lacks the expected row.
+//! Waiters take turns in a line, which `line.rs` manages.
 
 mod engine;
 mod line;
@@ -45,7 +40,7 @@ pub(crate) async fn take(
     })
 }
 
-/// `after` adds seconds without overflow. `OFFSET 0` makes the server read the clock only once.
+/// `after` adds seconds without overflow.
 const RENEW: &str = "UPDATE {schema}.locks l SET expires_at = {schema}.after(c.now_s, $4), ttl = $4 \
     FROM (SELECT {schema}.clock($1) AS now_s OFFSET 0) c \
     WHERE l.name = $2 AND l.fence = $3 AND l.owner IS NOT NULL AND l.expires_at > c.now_s RETURNING 1";

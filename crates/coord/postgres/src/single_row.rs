@@ -4,14 +4,6 @@
 //! `enqueue`, `claim` and `publish` cover only the usual case. In any other case they change nothing and return `None`,
 //! and the caller then runs the general statement.
 //!
-//! A *claim* is a worker's exclusive right to run a job for a limited time, and its *token* is a number that identifies
-//! it. A queue's *journal* is a stream that records each change of its jobs' states. A *stream* is an append-only log,
-//! in which an event's position is its *offset*.
-//!
-//! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
-//! `None`, for which the SQL function `clock` reads the server's time. `escape` encodes NUL, which a text column cannot
-//! hold.
-//!
 //! The server may scan the whole table of queues or streams while its statistics say that the table is small. Its next
 //! `ANALYZE` corrects that.
 
@@ -20,7 +12,7 @@ use esker_db_postgres::{Database, Error};
 use tokio_postgres::types::Type;
 
 use crate::{
-    queues::job::{self, one, with_claim},
+    queues::job::{self, first_value, with_claim},
     record::Record,
     text::escape,
 };
@@ -111,8 +103,7 @@ pub(crate) async fn claim(
         (&escape(worker.as_str()) as _, Type::TEXT),
     ];
     let rows = database.write(CLAIM, &parameters).await?;
-    // The result is one composite value, or null. The job's columns begin at its field 0.
-    Ok(one::<Option<Record<'_>>>(&rows)?.map(|record| Claimed {
+    Ok(first_value::<Option<Record<'_>>>(&rows)?.map(|record| Claimed {
         job: job::read(&record, 0, queue),
         token,
     }))
@@ -122,7 +113,7 @@ const ACK: &str = "SELECT {schema}.ack_one($1, $2, $3, $4, $5)";
 
 /// Acknowledges a job, and returns whether its claim was valid.
 pub(crate) async fn ack(database: &Database, queue: &Name, claim: &Claim) -> Result<bool, Error> {
-    one(&with_claim(database, ACK, queue, claim, &[]).await?)
+    first_value(&with_claim(database, ACK, queue, claim, &[]).await?)
 }
 
 /// Increments the stream's counter, and inserts the event at that offset. It does nothing in two cases:

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 const ESCAPE: char = '\u{1}';
 
 /// The longest key in an index, in bytes. An index entry has space for it beside the other columns.
-const LONGEST_KEY: usize = 512;
+const MAX_KEY_BYTES: usize = 512;
 
 /// Replaces NUL by the escape and `0`, and the escape itself by the escape and `1`.
 pub(crate) fn escape(text: &str) -> Cow<'_, str> {
@@ -44,16 +44,31 @@ pub(crate) fn unescape(text: String) -> String {
     plain
 }
 
-/// The key of a name in an index, which is the name itself or, for a long name, a digest. The second value is the long name,
-/// to be stored beside its digest.
-pub(crate) fn key(name: &str) -> (Cow<'_, str>, Option<Cow<'_, str>>) {
-    let escaped = escape(name);
-    if escaped.len() <= LONGEST_KEY {
-        return (escaped, None);
+/// A name in the form that an index can hold.
+#[derive(Debug, PartialEq)]
+pub(crate) struct IndexKey<'n> {
+    /// The escaped name, or the digest of a long one.
+    pub(crate) key: Cow<'n, str>,
+    /// The escaped name, if `key` is its digest.
+    pub(crate) long_name: Option<Cow<'n, str>>,
+}
+
+impl<'n> IndexKey<'n> {
+    pub(crate) fn of(name: &'n str) -> Self {
+        let escaped = escape(name);
+        if escaped.len() <= MAX_KEY_BYTES {
+            return Self {
+                key: escaped,
+                long_name: None,
+            };
+        }
+        // No escaped text has `#` after the escape, so that no name equals a digest.
+        let key = format!("{ESCAPE}#{}", const_hex::encode(Sha256::digest(name.as_bytes())));
+        Self {
+            key: Cow::Owned(key),
+            long_name: Some(escaped),
+        }
     }
-    // No escaped text has `#` after the escape, so that no name equals a digest.
-    let key = format!("{ESCAPE}#{}", const_hex::encode(Sha256::digest(name.as_bytes())));
-    (Cow::Owned(key), Some(escaped))
 }
 
 #[cfg(test)]
@@ -86,11 +101,20 @@ mod tests {
     #[test]
     fn cx_06_a_name_too_long_for_an_index_has_a_unique_key() {
         let (long, longer) = ("n".repeat(513), "n".repeat(5000));
-        assert_eq!(key(&long[..512]), (Cow::Borrowed(&long[..512]), None));
-        let (short, beside) = key(&long);
+        assert_eq!(
+            IndexKey::of(&long[..512]),
+            IndexKey {
+                key: Cow::Borrowed(&long[..512]),
+                long_name: None
+            }
+        );
+        let IndexKey {
+            key: short,
+            long_name: beside,
+        } = IndexKey::of(&long);
         assert!(short.len() < 100 && beside.as_deref() == Some(long.as_str()));
-        assert_ne!(short, key(&longer).0);
+        assert_ne!(short, IndexKey::of(&longer).key);
         // A name that equals another's key gets a different key.
-        assert_ne!(key(&short).0, short);
+        assert_ne!(IndexKey::of(&short).key, short);
     }
 }

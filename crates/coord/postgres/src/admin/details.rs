@@ -1,17 +1,7 @@
 //! The queries with which the dashboard and `esker queue show` inspect jobs (CI-04, CI-06). Each reads a bounded number
 //! of jobs, except a thorough `search`.
 //!
-//! A queue's jobs are shown in *lists*, one for each state. A *scan* reads the start of a list, up to `MAX_SCANNED`
-//! jobs. One further job is read to learn whether the list was *cut* there, which means that it may be longer.
-//!
-//! A *live* job is ready, scheduled or running. A *dead* job has failed permanently, and a *done* job has succeeded. Each
-//! of the three has its own table. A job's *unique key* prevents duplicates, and its *serial key* limits how many jobs
-//! with that key run at once.
-//!
-//! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
-//! `None`, for which the SQL function `clock` reads the server's time. `OFFSET 0` keeps the planner from merging a
-//! subquery into the outer query. `read_planned` with `Planner::ByIndex` and `Duration::MAX` forces index scans, and
-//! sets no time limit.
+//! A scan reads the start of a [`JobList`], up to `MAX_SCANNED` jobs. One further job is read to learn whether the list was cut there.
 
 use std::time::Duration;
 
@@ -24,7 +14,7 @@ use tokio_postgres::types::Type;
 
 use crate::{
     Error,
-    queues::job::{self, dead_columns, done_columns, live_columns, one},
+    queues::job::{self, dead_columns, done_columns, first_value, live_columns},
     text::{escape, unescape},
 };
 
@@ -71,7 +61,7 @@ pub(crate) async fn scan(database: &Database, queue: &Name, list: JobList) -> Re
         (&most as _, Type::INT8),
     ];
     let rows = database.read(SCAN, &parameters).await?;
-    let now = one(&rows)?;
+    let now = first_value(&rows)?;
     let ids: Vec<i64> = rows[0].get(1);
     let starts: Vec<i64> = rows[0].get(2);
     Ok(JobScan::of(list, ids.into_iter().zip(starts), now))
@@ -160,9 +150,11 @@ pub(crate) async fn search(database: &Database, text: &str, is_thorough: bool) -
     let mut found = FoundJobs::default();
     // If `text` is a job's id, that job comes first. The searches below leave it out (`$4`).
     let id = text.parse::<i64>().ok();
-    let queue: Option<String> = one(&database
-        .read("SELECT {schema}.queue_of($1)", &[(&id, Type::INT8)])
-        .await?)?;
+    let queue: Option<String> = first_value(
+        &database
+            .read("SELECT {schema}.queue_of($1)", &[(&id, Type::INT8)])
+            .await?,
+    )?;
     found.jobs.extend(queue.zip(id));
 
     let in_step = FailedAttempt::escape(text);

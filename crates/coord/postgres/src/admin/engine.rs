@@ -7,20 +7,24 @@ use esker_coord_api::{
 
 use crate::{
     PostgresEngine,
-    admin::{details, inspect, listing, snapshots},
+    admin::{
+        details,
+        inspect::{self, Scope},
+        listing, snapshots,
+    },
     queues::settings,
     worker::maintenance,
 };
 
 impl AdminEngine for PostgresEngine {
     fn inspect(&self) -> BoxFuture<'_, Result<Inspection>> {
-        // `true` counts the jobs, and `i64::MAX` puts no limit on the streams and schedules.
-        self.run(move |database| async move { inspect::inspect(&database, true, i64::MAX).await })
+        self.run(move |database| async move { inspect::inspect(&database, Scope::Everything).await })
     }
 
     fn outline(&self, counts_jobs: bool) -> BoxFuture<'_, Result<Inspection>> {
-        // The 0 is the number of streams and schedules to read.
-        self.run(move |database| async move { inspect::inspect(&database, counts_jobs, 0).await })
+        self.run(
+            move |database| async move { inspect::inspect(&database, Scope::Outline { counts_jobs }).await },
+        )
     }
 
     fn owners(&self) -> BoxFuture<'_, Result<Owners>> {

@@ -1,10 +1,4 @@
 //! Reads an overview of the store for operators: its queues, streams, locks, schedules and size (CI-01).
-//!
-//! A *stream* is a log of events, and an *offset* is a position in it. A *consumer* saves the offset up to which it has
-//! read, and its *lag* is how far it is behind. A lock's *fence* is its fencing token.
-//!
-//! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
-//! `None`, for which the SQL function `clock` reads the server's time.
 
 use esker_coord_api::{
     ConsumerInspection, Inspection, LockInspection, QueueInspection, ScheduleInspection, StreamInspection,
@@ -45,15 +39,15 @@ const SCHEDULES: &str = "SELECT name, spec, queue, next_at FROM {schema}.schedul
 const SIZE: &str = "SELECT coalesce(sum(pg_total_relation_size(c.oid)), 0)::bigint FROM pg_class c \
     JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = $1 AND c.relkind = 'r'";
 
-/// The queues with *answered* jobs: jobs that sleep until one of their workflow steps gets a value, such as a signal,
+/// The queues with jobs that sleep until one of their workflow steps gets a value, such as a signal,
 /// and whose steps have changed since. The commit of such a change only lists the job in `unsettled_keys`. The function
 /// `settle_keys` wakes it when a worker next claims jobs from its queue. A session that cannot write finds no queues.
-const ANSWERED: &str = "SELECT DISTINCT queue FROM {schema}.unsettled_keys WHERE job_id IS NOT NULL \
+const QUEUES_WITH_UNSETTLED_JOBS: &str = "SELECT DISTINCT queue FROM {schema}.unsettled_keys WHERE job_id IS NOT NULL \
     AND current_setting('transaction_read_only') = 'off' AND has_table_privilege('{schema}.unsettled_keys', 'DELETE')";
 
-/// Makes the answered jobs ready. While no worker is free to claim jobs, they would otherwise be counted as scheduled.
-async fn wake_answered(database: &Database, now: Option<i64>) -> Result<(), Error> {
-    for row in database.read(ANSWERED, &[]).await? {
+/// Makes those jobs ready. While no worker is free to claim jobs, they would otherwise be counted as scheduled.
+async fn wake_unsettled_jobs(database: &Database, now: Option<i64>) -> Result<(), Error> {
+    for row in database.read(QUEUES_WITH_UNSETTLED_JOBS, &[]).await? {
         let settle = "SELECT {schema}.settle_keys({schema}.clock($1), $2)";
         let queue: String = row.get(0);
         // The inspection is useful even if this write fails.
@@ -64,15 +58,24 @@ async fn wake_answered(database: &Database, now: Option<i64>) -> Result<(), Erro
     Ok(())
 }
 
-/// Inspects one snapshot of the store, and lists at most `max_listed` streams, and as many schedules. If `counts_jobs` is false, all numbers
-/// of jobs are 0.
-pub(crate) async fn inspect(
-    database: &Database,
-    counts_jobs: bool,
-    max_listed: i64,
-) -> Result<Inspection, Error> {
+/// How much of the store an inspection reads.
+#[derive(Clone, Copy)]
+pub(crate) enum Scope {
+    Everything,
+    /// No streams or schedules. Without `counts_jobs`, all numbers of jobs are 0.
+    Outline {
+        counts_jobs: bool,
+    },
+}
+
+/// Inspects one snapshot of the store.
+pub(crate) async fn inspect(database: &Database, scope: Scope) -> Result<Inspection, Error> {
+    let (counts_jobs, max_listed) = match scope {
+        Scope::Everything => (true, i64::MAX),
+        Scope::Outline { counts_jobs } => (counts_jobs, 0),
+    };
     let now = database.now();
-    wake_answered(database, now).await?;
+    wake_unsettled_jobs(database, now).await?;
 
     let mut snapshot = database.snapshot().await?;
     let queues = snapshot
@@ -86,7 +89,6 @@ pub(crate) async fn inspect(
     let size = snapshot.query(SIZE, &[(&database.schema(), Type::TEXT)]).await?;
     snapshot.commit().await?;
 
-    // `unescape` decodes the names of owners and consumers, which are stored in an escaped form.
     let number = |count: i64| u64::try_from(count).unwrap_or(0);
     Ok(Inspection {
         queues: queues

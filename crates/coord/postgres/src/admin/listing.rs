@@ -11,7 +11,7 @@ use tokio_postgres::{Row, types::Type};
 
 use crate::{
     Error,
-    queues::job::{self, dead_columns, done_columns, live_columns, one},
+    queues::job::{self, dead_columns, done_columns, first_value, live_columns},
     streams::MAX_BYTES,
 };
 
@@ -135,7 +135,7 @@ async fn short_list(
     let rows = database
         .read_planned(Planner::ByIndex, Duration::MAX, SHORT_LIST, &parameters)
         .await?;
-    let ids: Vec<i64> = one(&rows)?;
+    let ids: Vec<i64> = first_value(&rows)?;
     Ok((ids.len() < most).then_some(ids))
 }
 

@@ -1,10 +1,6 @@
 //! Moves back the claims and schedules that lie in the future because the clock was set back (CX-14).
 //!
-//! A *claim*, or *lease*, is a worker's exclusive hold on a job, which lasts for the job's visibility timeout. Without
-//! this correction, it would last longer by as much as the clock was set back, and a schedule would pause that long.
-//!
-//! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
-//! `None`, for which the SQL function `clock` reads the server's time.
+//! Without this correction, a claim would last longer by as much as the clock was set back, and a schedule would pause that long.
 
 use esker_coord_api::{CLOCK_TOLERANCE, Name, channels, rewind_schedule};
 use esker_db_postgres::Database;

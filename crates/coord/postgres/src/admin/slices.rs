@@ -1,15 +1,4 @@
 //! Bulk operations in slices (CX-16). `slices.sql` has the functions that change jobs.
-//!
-//! A *slice* is the part of a bulk operation that one write handles, so that other writes can run in between. The
-//! caller selects the jobs or events, reads their sizes to cut them into slices, and then changes one slice at a
-//! time. A *redrive* makes dead jobs pending again, and a *purge* deletes them. A *sweep* marks expired and exhausted
-//! jobs as dead, and deletes dead jobs past their retention. A *trim* deletes the oldest events of a stream, up to the
-//! offset `horizon`. A *claim* is a worker's temporary hold on a job.
-//!
-//! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
-//! `None`, for which the SQL function `clock` reads the server's time. `self.run` runs an operation with the database
-//! handle, and lets it finish even if the caller drops the future.
-//! `one` reads the first column of the first row. The trait `SliceEngine` documents its methods.
 
 use std::{ops::RangeInclusive, time::Duration};
 
@@ -19,7 +8,7 @@ use esker_coord_api::{
 use esker_db_postgres::{Database, Parameter, Planner};
 use tokio_postgres::types::Type;
 
-use crate::{Error, PostgresEngine, queues::job::one};
+use crate::{Error, PostgresEngine, queues::job::first_value};
 
 /// The ids of a queue's dead jobs, and the time.
 const SELECT_DEAD: &str =
@@ -83,7 +72,7 @@ impl SliceEngine for PostgresEngine {
                     &[(&database.now(), Type::INT8), (&queue.as_str(), Type::TEXT)],
                 )
                 .await?;
-            Ok((one(&rows)?, rows[0].get(1)))
+            Ok((first_value(&rows)?, rows[0].get(1)))
         })
     }
 
@@ -123,7 +112,7 @@ impl SliceEngine for PostgresEngine {
                 (offsets.end() as _, Type::INT8),
             ];
             let rows = database.write(TRIM, &parameters).await?;
-            Ok(one::<i64>(&rows)?.unsigned_abs())
+            Ok(first_value::<i64>(&rows)?.unsigned_abs())
         })
     }
 
@@ -139,7 +128,7 @@ impl SliceEngine for PostgresEngine {
                 (offsets.end() as _, Type::INT8),
             ];
             let rows = database.write(TRIM_CONSUMED, &parameters).await?;
-            Ok((one::<i64>(&rows)?.unsigned_abs(), rows[0].get(1)))
+            Ok((first_value::<i64>(&rows)?.unsigned_abs(), rows[0].get(1)))
         })
     }
 }
@@ -178,7 +167,7 @@ async fn change(database: &Database, slice: &JobSlice) -> Result<SliceCounts, Er
 
     // The statement waits for a transaction that holds one of the jobs, or its unique key.
     let rows = database.write_waiting(statement, &parameters).await?;
-    let changed = one::<i64>(&rows)?.unsigned_abs();
+    let changed = first_value::<i64>(&rows)?.unsigned_abs();
     let blocked = rows[0].get::<_, i64>(1).unsigned_abs();
 
     match slice.action {

@@ -1,14 +1,4 @@
-//! Fair locks on PostgreSQL: each lock has a *line* of waiters, who get it in the order of their arrival (CL-05). This
-//! file only calls the SQL functions of `line.sql`, which have the logic.
-//!
-//! A free lock is reserved for the first waiter in its line. A waiter keeps its place by repeating its request, and
-//! loses it after `WAITER_TTL_S`. If the lock stays reserved for too long, a later waiter *overtakes* the waiters
-//! ahead, which may be frozen (CL-06). A *fence* is a fencing token: a number that increases whenever a free or
-//! expired lock is acquired. To *wake* a line is to notify its waiters, in all processes, that they should repeat their
-//! requests.
-//!
-//! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
-//! `None`, for which the SQL functions read the server's time. `escape` encodes NUL, which PostgreSQL's text lacks.
+//! The line of a lock's waiters (CL-05, CL-06). This file only calls the SQL functions of `line.sql`, which have the logic.
 
 use esker_coord_api::{
     LocalName, LockReply, LockRequest, MAX_PRUNED_WAITERS, MAX_WAITERS_AHEAD, Name, Result, WAITER_TTL_S,

@@ -53,7 +53,7 @@ impl Call for Ack {
 }
 
 /// Claims as parameters of a statement.
-pub(crate) struct Claims<'a> {
+pub(crate) struct ClaimArrays<'a> {
     now: Option<i64>,
     queues: Vec<&'a str>,
     ids: Vec<i64>,
@@ -61,7 +61,7 @@ pub(crate) struct Claims<'a> {
     workers: Vec<Cow<'a, str>>,
 }
 
-impl<'a> Claims<'a> {
+impl<'a> ClaimArrays<'a> {
     /// Returns a row for each valid claim, with its position in the arrays, counted from 1.
     pub(crate) const ACK: &'static str = "SELECT * FROM {schema}.ack($1, $2, $3, $4, $5)";
 
@@ -104,11 +104,11 @@ impl<'a> Claims<'a> {
 
 /// The arguments of the SQL function `ack`, which are grouped by their claims if that is cheaper.
 ///
-/// Groups count their jobs in `batch_claims`, whose rows all workers change, so an app's transaction uses [`Claims`].
+/// Groups count their jobs in `batch_claims`, whose rows all workers change, so an app's transaction uses [`ClaimArrays`].
 pub(crate) struct GroupedAcks<'a> {
     /// The ids ascend, so that all statements lock jobs in one order. With `counts`, the other columns have an
     /// element for each group.
-    claims: Claims<'a>,
+    claims: ClaimArrays<'a>,
     counts: Option<Vec<i32>>,
     /// For each id, its index among the given claims.
     origins: Vec<usize>,
@@ -126,7 +126,7 @@ impl<'a> GroupedAcks<'a> {
         let groups: Vec<_> = sorted.chunk_by(|a, b| group_key(a) == group_key(b)).collect();
         if groups.len() > (sorted.len() / MIN_JOBS_PER_GROUP).max(1) {
             return Self {
-                claims: Claims::new(now, sorted.into_iter()),
+                claims: ClaimArrays::new(now, sorted.into_iter()),
                 counts: None,
                 origins,
             };
@@ -134,9 +134,9 @@ impl<'a> GroupedAcks<'a> {
 
         let count = |group: &&[_]| i32::try_from(group.len()).expect("an array of PostgreSQL is shorter");
         Self {
-            claims: Claims {
+            claims: ClaimArrays {
                 ids: sorted.iter().map(|(_, claim)| claim.id).collect(),
-                ..Claims::new(now, groups.iter().map(|group| group[0]))
+                ..ClaimArrays::new(now, groups.iter().map(|group| group[0]))
             },
             counts: Some(groups.iter().map(count).collect()),
             origins,

@@ -3,9 +3,7 @@
 //! An old snapshot blocks the vacuum, so the index entries of finished jobs pile up before the live ones. A *bookmark*
 //! says where a queue's live jobs begin, so that a claim can skip those entries. `bookmarks.sql` explains how.
 //!
-//! A *snapshot* is the state of the database that an open transaction sees. A *claim* takes jobs for a worker, and a
-//! *poll* only looks at a worker's queues. Both are the *calls* that this module counts, in order to check for an old
-//! snapshot from time to time.
+//! This module counts claims and polls as *calls*, in order to check for an old snapshot from time to time.
 //!
 //! In this module, a bookmark is only text that one statement returns and the next one gets.
 //! Any earlier bookmark of a queue is still right, so concurrent calls may overwrite each other's.

@@ -12,12 +12,13 @@ use tokio_postgres::types::Type;
 use crate::{
     PostgresEngine,
     admin::rewind,
-    engine::share,
+    engine::submit,
     queues::{
-        self, Enqueue,
+        self,
         acks::Ack,
+        enqueue::Enqueue,
         exchange::{self, ExchangeCall},
-        job,
+        job, polls,
         results::ReportResult,
         settings,
     },
@@ -29,7 +30,7 @@ use crate::{
 impl QueueEngine for PostgresEngine {
     fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
         self.batch_policy.note_acks(&queue, claims.len());
-        share(&self.acks, Ack { queue, claims })
+        submit(&self.acks, Ack { queue, claims })
     }
 
     fn heartbeat(&self, queue: Name, claim: Claim, extend: i64) -> BoxFuture<'_, Result<bool>> {
@@ -90,12 +91,12 @@ impl QueueEngine for PostgresEngine {
     }
 
     fn enqueue(&self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        let enqueuing = share(&self.enqueues, Enqueue { queue, jobs });
+        let enqueuing = submit(&self.enqueues, Enqueue { queue, jobs });
         Box::pin(async { Ok(enqueuing.await?.iter().map(|job| job.id).collect()) })
     }
 
     fn enqueue_or_find(&self, queue: Name, job: CheckedJob) -> BoxFuture<'_, Result<Enqueued>> {
-        let enqueuing = share(
+        let enqueuing = submit(
             &self.enqueues,
             Enqueue {
                 queue,
@@ -114,12 +115,11 @@ impl QueueEngine for PostgresEngine {
     }
 
     fn poll_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<QueuePoll>>> {
-        let snapshots = Arc::clone(&self.snapshots);
-        self.run(move |database| async move { exchange::poll(&database, &snapshots, &queues).await })
+        let snapshots = Arc::clone(&self.snapshot_watch);
+        self.run(move |database| async move { polls::poll(&database, &snapshots, &queues).await })
     }
 
     fn longest_turn(&self) -> usize {
-        // A worker serves its queues in turns. This engine does not limit the number of jobs in one turn.
         usize::MAX
     }
 
@@ -133,10 +133,10 @@ impl QueueEngine for PostgresEngine {
             .map(|request| self.batch_policy.note_claim(request));
         let call = ExchangeCall {
             min_batch_sizes: min_batch_sizes.collect(),
-            snapshots: Arc::clone(&self.snapshots),
+            snapshots: Arc::clone(&self.snapshot_watch),
             exchange,
         };
-        share(&self.exchanges, call)
+        submit(&self.exchanges, call)
     }
 
     fn find_claims(
@@ -185,7 +185,7 @@ impl QueueEngine for PostgresEngine {
     }
 
     fn report_result(&self, queue: Name, claim: Claim, result: String) -> BoxFuture<'_, Result<()>> {
-        share(
+        submit(
             &self.results,
             ReportResult {
                 queue,

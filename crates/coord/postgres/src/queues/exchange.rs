@@ -1,25 +1,14 @@
-//! Claims, the acknowledgements that share their statement, and polls of many queues (CQ-20).
+//! Claims, and the acknowledgements that share their statement (CQ-20).
 //!
-//! A *claim* is a worker's temporary hold on a job, and an *acknowledgement* ends it when the job is done. An
-//! *exchange* is one call of a worker, which acknowledges finished jobs and has *requests* to claim new ones, each for
-//! one queue. Its *token* identifies those claims. Concurrent exchanges run as one batch, in a single statement.
-//!
-//! A *suspect* is a job on its last attempt whose previous attempt ended in a crash of the worker. It runs alone, so
-//! that a further crash can be blamed on it (CJ-21). A request's `Admission` says whether it may take suspects and
-//! other last attempts. The job at which it stops for that reason is its *risky* job.
-//!
-//! While an old snapshot blocks the vacuum, the index entries of finished jobs pile up. A *bookmark* says where a
-//! queue's live jobs begin in an index, so that a claim can skip those entries. `SnapshotWatch` detects such a
-//! snapshot, and hands out bookmarks only then.
-//!
-//! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
-//! `None`, for which the SQL function `clock` reads the server's time.
+//! Concurrent [`Exchange`]s run as one batch, in a single statement. Their claim requests are flattened into [`Requests`], and each
+//! row of the result names the request that it belongs to. A request stops at the [`RiskyJob`] that its [`Admission`] excludes.
+//! While an old snapshot blocks the vacuum, the statement also takes and returns [`Bookmarks`].
 
 use std::{borrow::Cow, sync::Arc};
 
 use esker_coord_api::{
     Admission, ClaimReply, ClaimRequest, Claimed, Crash, Exchange, ExchangeReply, LocalName,
-    MAX_EXPIRED_PER_CLAIM, Name, QueuePoll, RiskyJob,
+    MAX_EXPIRED_PER_CLAIM, Name, RiskyJob,
 };
 use esker_db_postgres::{Call, Database, Error as DatabaseError};
 use tokio_postgres::{Row, types::Type};
@@ -27,7 +16,7 @@ use tokio_postgres::{Row, types::Type};
 use super::{
     acks::{GroupedAcks, index_of},
     bookmarks::{Bookmarks, SnapshotWatch},
-    job, next_time,
+    job,
 };
 use crate::{Error, single_row, streams::MAX_BYTES, text::escape};
 
@@ -35,7 +24,7 @@ use crate::{Error, single_row, streams::MAX_BYTES, text::escape};
 ///
 /// Requests and acknowledgements are numbered from 1. The column [`REQUEST`] says what a row means:
 /// - [`ACK_ROW`]: a valid acknowledgement, whose position is in [`RANK`].
-/// - 0: a job that has expired or used all attempts, for the claim request whose number is in [`RANK`].
+/// - [`DEAD_ROW`]: a job that has expired or used all attempts, for the claim request whose number is in [`RANK`].
 /// - 1 or more: a job for the claim request with that number. `RANK`, `RUN_AT` and `ID` give the order of those jobs.
 /// - [`BOOKMARK_ROW`]: a new bookmark, in `STATE`, for the queue of the request whose number is in `RANK`.
 ///
@@ -45,15 +34,17 @@ const EXCHANGE: &str = "SELECT -1, a, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 
     NULL, NULL, NULL FROM {schema}.ack($1, $2, $3, $4, $5, $6) a WHERE (SELECT cardinality($3) > 0) \
     UNION ALL SELECT * FROM {schema}.claim_many($1, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17)";
 
-// The positions of columns in the rows of `EXCHANGE`. The job's own columns follow `RANK`.
+// The positions of columns in the rows of `EXCHANGE`.
 const REQUEST: usize = 0;
 const RANK: usize = 1;
+const FIRST_JOB_COLUMN: usize = RANK + 1;
 const ID: usize = 2;
 const STATE: usize = 3;
 const RUN_AT: usize = 6;
 const VISIBILITY_TIMEOUT: usize = 9;
 
-// The values of `REQUEST` in rows that are not about a job.
+// The values of `REQUEST` that are not the number of a request.
+const DEAD_ROW: i32 = 0;
 const ACK_ROW: i32 = -1;
 const BOOKMARK_ROW: i32 = -2;
 
@@ -105,7 +96,6 @@ impl Call for ExchangeCall {
             .map(|(queue, claim)| (queue, claim));
         let acks = GroupedAcks::new(database.now(), acks);
         let mut rows = requests.send(database, &acks, bookmarks.as_deref()).await?;
-        // Each changed job leaves an obsolete row version. After many of them, the table is vacuumed.
         database.note_dead_rows("jobs", rows.len() as u64);
 
         let ack_rows = rows.extract_if(.., |row| row.get::<_, i32>(REQUEST) == ACK_ROW);
@@ -117,15 +107,15 @@ impl Call for ExchangeCall {
         rows.sort_by_cached_key(|row| [RANK, RUN_AT, ID].map(|column| row.get::<_, Option<i64>>(column)));
         for row in &rows {
             match row.get::<_, i32>(REQUEST) {
-                0 => {
-                    let (call, claim) = requests.origins[index_of(row.get(RANK))];
+                DEAD_ROW => {
+                    let Origin { call, claim } = requests.origins[index_of(row.get(RANK))];
                     let queue = &calls[call].exchange.claims[claim].queue;
                     replies[call].claims[claim]
                         .dead
-                        .push(job::read(row, RANK + 1, queue));
+                        .push(job::read(row, FIRST_JOB_COLUMN, queue));
                 }
                 request => {
-                    let (call, claim) = requests.origins[index_of(request.into())];
+                    let Origin { call, claim } = requests.origins[index_of(request.into())];
                     let exchange = &calls[call].exchange;
                     read_row(
                         row,
@@ -175,7 +165,7 @@ fn read_row(row: &Row, queue: &Name, token: i64, reply: &mut ClaimReply) {
     let is_claimed = !matches!(state, "suspect" | "last_attempt");
     if is_claimed {
         reply.jobs.push(Claimed {
-            job: job::read(row, RANK + 1, queue),
+            job: job::read(row, FIRST_JOB_COLUMN, queue),
             token,
         });
     }
@@ -189,12 +179,18 @@ fn read_row(row: &Row, queue: &Name, token: i64, reply: &mut ClaimReply) {
     }
 }
 
+/// The position of a request's call in the batch, and of the request among that call's claims.
+#[derive(Clone, Copy)]
+struct Origin {
+    call: usize,
+    claim: usize,
+}
+
 /// The claim requests of a batch as parameters. They are sorted by queue, so that the requests for one queue
 /// share an index search.
 #[derive(Default)]
 struct Requests<'a> {
-    /// The position of each request's call, and its position in that call.
-    origins: Vec<(usize, usize)>,
+    origins: Vec<Origin>,
     queues: Vec<&'a str>,
     workers: Vec<Cow<'a, str>>,
     tokens: Vec<i64>,
@@ -212,12 +208,15 @@ impl<'a> Requests<'a> {
         let mut all = Self::default();
         for (position, call) in calls.iter().enumerate() {
             all.origins
-                .extend((0..call.exchange.claims.len()).map(|claim| (position, claim)));
+                .extend((0..call.exchange.claims.len()).map(|claim| Origin {
+                    call: position,
+                    claim,
+                }));
         }
         all.origins
-            .sort_by_key(|&(call, claim)| &calls[call].exchange.claims[claim].queue);
+            .sort_by_key(|&Origin { call, claim }| &calls[call].exchange.claims[claim].queue);
 
-        for &(call, claim) in &all.origins {
+        for &Origin { call, claim } in &all.origins {
             let exchange = &calls[call].exchange;
             let request = &exchange.claims[claim];
             all.queues.push(request.queue.as_str());
@@ -269,56 +268,6 @@ impl<'a> Requests<'a> {
         }
         Ok(rows)
     }
-}
-
-/// Polls with this function, and adds `behind_tenant_from` for each queue without a ready job.
-macro_rules! poll_with {
-    ($function:literal) => {
-        concat!(
-            "SELECT t.*, p.* FROM {schema}.",
-            $function,
-            " WITH ORDINALITY p LEFT JOIN LATERAL (SELECT * FROM {schema}.behind_tenant_from($1, $2[p.ordinality]) \
-                WHERE (p.wait_ms = 0 AND p.ready_at IS NOT NULL) IS NOT TRUE OFFSET 0) t ON true"
-        )
-    };
-}
-const POLL: &str = poll_with!("poll_queues($1, $2)");
-const POLL_BOOKMARKS: &str = poll_with!("poll_bookmarks($1, $2, $3)");
-
-/// Returns for each queue the highest priority of its ready jobs, or when to poll it again.
-///
-/// It claims nothing, but may write. Commits leave some work in the table `unsettled_keys`, such as unblocking the next
-/// of several jobs that must run in order. The poll does that work, because it can make a job ready.
-pub(crate) async fn poll(
-    database: &Database,
-    snapshots: &SnapshotWatch,
-    queues: &[Name],
-) -> Result<Vec<QueuePoll>, Error> {
-    let queues: Vec<&str> = queues.iter().map(Name::as_str).collect();
-    let rows = if let Some(bookmarks) = snapshots.bookmarks(database, 0).await {
-        let parameters = [
-            (&database.now() as _, Type::INT8),
-            (&queues as _, Type::TEXT_ARRAY),
-            (&bookmarks.get(&queues) as _, Type::TEXT_ARRAY),
-        ];
-        let rows = database.read(POLL_BOOKMARKS, &parameters).await?;
-        for (queue, row) in queues.iter().zip(&rows) {
-            bookmarks.set(queue, row.get("bookmark"));
-        }
-        rows
-    } else {
-        let parameters = [
-            (&database.now() as _, Type::INT8),
-            (&queues as _, Type::TEXT_ARRAY),
-        ];
-        database.read(POLL, &parameters).await?
-    };
-
-    let read = |row: &Row| {
-        QueuePoll::new(next_time(row.get(2), row.get(3)), row.get(4))
-            .or_behind_tenant(next_time(row.get(0), row.get(1)))
-    };
-    Ok(rows.iter().map(read).collect())
 }
 
 /// The three kinds of claims are searched apart, because each has an index of its own.

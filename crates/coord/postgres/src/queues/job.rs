@@ -1,17 +1,6 @@
-//! Converts between jobs and SQL: reads a `Job` from a row, and builds the parameters of enqueues and of statements
-//! about a *claim*, which is a worker's temporary hold on a job. The claim's *token* is a number that tells it from the
-//! job's other claims.
-//!
-//! A *dead* job has failed permanently, and is in a table of its own. All other jobs are *live*. In SQL text, the
-//! database handle replaces `{schema}` by the name of the store's schema. `escape` encodes NUL characters, which
-//! PostgreSQL does not accept in text, and `unescape` restores them.
-//!
-//! A job can have three kinds of keys. A *unique key* or an *idempotency key* keeps a duplicate of the job from being
-//! enqueued. Jobs with the same *serial key* run in order.
+//! Reads a [`Job`] from a row, and runs statements about its claim.
 
-use esker_coord_api::{
-    CheckedJob, Claim, Job, JobState, LocalName, Name, Payload, QueueOptions, Repeat, Start,
-};
+use esker_coord_api::{Claim, Job, JobState, LocalName, Name, Payload, QueueOptions};
 use esker_db_postgres::{Database, Error, Parameter};
 use tokio_postgres::{
     Row,
@@ -48,17 +37,6 @@ macro_rules! done_columns {
         "d.id, 'dead', d.payload, d.priority, d.run_at, d.attempts, d.max_attempts, d.visibility_timeout_s, d.backoff_base_s, \
          NULL::bigint, NULL::text, NULL::bigint, NULL::bigint, d.created_at, NULL::bigint, NULL::bigint, d.last_error, NULL::bigint, \
          NULL::text, {schema}.tenant(d.options), d.serial_key, d.unique_key"
-    };
-}
-
-/// A call of the named SQL function, which stores jobs. Its arguments are those of `NewJobs::parameters`.
-macro_rules! enqueue {
-    ($function:literal) => {
-        concat!(
-            "{schema}.",
-            $function,
-            "($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19)"
-        )
     };
 }
 
@@ -110,150 +88,6 @@ pub(crate) fn read(row: &impl Columns, from: usize, queue: &Name) -> Job {
     }
 }
 
-/// Selects the ids that an enqueue returns, and then a flag for each that says whether it is a *repeat*: the id of an
-/// existing job with the same unique or idempotency key (CJ-40). The flags are null if there is no repeat.
-///
-/// The enqueue leaves the flags in a setting of the transaction, where `noted_repeats` reads them. `OFFSET 0` keeps
-/// PostgreSQL from flattening the subquery, so that the enqueue runs first.
-macro_rules! with_repeats {
-    ($($ids:expr),+) => {
-        concat!("SELECT ids, {schema}.noted_repeats() FROM (SELECT ", $($ids,)+ " AS ids OFFSET 0) enqueued")
-    };
-}
-
-/// The parameters of an enqueue: each column of the jobs as an array.
-#[derive(Default)]
-pub(crate) struct NewJobs<'a> {
-    /// The time of the enqueue. `None` lets the statement read the database's clock.
-    now: Option<i64>,
-    /// The distinct queues of the batch.
-    names: Vec<&'a str>,
-    /// The position of each job's queue in `names`, counted from 1.
-    queues: Vec<i32>,
-    /// The seconds after which each job may start. A job has at most one of this and `run_ats`, an absolute time.
-    delays: Vec<Option<i64>>,
-    run_ats: Vec<Option<i64>>,
-    priorities: Vec<Option<i64>>,
-    /// The seconds after which each job expires.
-    expiries: Vec<Option<i64>>,
-    /// This column and the next three are the four fields of each job's `QueueOptions`.
-    attempts: Vec<Option<i64>>,
-    visibilities: Vec<Option<i64>>,
-    backoffs: Vec<Option<i64>>,
-    retentions: Vec<Option<i64>>,
-    /// For a job of a schedule, the due time for which it was enqueued.
-    boundaries: Vec<Option<i64>>,
-    payloads: Vec<&'a [u8]>,
-    /// This column and the following ones are `None` while no job has a value.
-    unique_keys: Option<Vec<Option<&'a str>>>,
-    /// What the enqueue of each job does if its unique key is taken (`on_repeat`).
-    repeats: Option<Vec<Option<&'a str>>>,
-    serial_keys: Option<Vec<Option<&'a str>>>,
-    serial_limits: Option<Vec<Option<i64>>>,
-    trace_contexts: Option<Vec<Option<&'a str>>>,
-    /// Each job's further options (`extras`) as JSON, such as its tenant and its idempotency key.
-    options: Option<Vec<Option<String>>>,
-}
-
-impl<'a> NewJobs<'a> {
-    /// Stores the jobs. It waits if an open transaction holds one of their keys.
-    pub(crate) const SQL: &'static str = with_repeats!(enqueue!("enqueue_once"));
-
-    /// As [`SQL`](Self::SQL), but without a wait: the ids are null if another transaction has locked one of the unique
-    /// keys. `$14` is `unique_keys`, and `try_keys` tries to lock them. This statement is for jobs without idempotency
-    /// keys.
-    pub(crate) const UNLESS_HELD: &'static str = with_repeats!(
-        "CASE WHEN $14::text[] IS NULL OR {schema}.try_keys($2, $3, $14) THEN ",
-        enqueue!("enqueue"),
-        " END"
-    );
-
-    /// As [`UNLESS_HELD`](Self::UNLESS_HELD), for jobs of which some have idempotency keys.
-    pub(crate) const ONCE_UNLESS_HELD: &'static str = with_repeats!(enqueue!("try_enqueue_once"));
-
-    /// Starts an empty batch. `now` is the time of a test's clock, or of an earlier statement.
-    pub(crate) fn new(now: Option<i64>) -> Self {
-        Self {
-            now,
-            ..Self::default()
-        }
-    }
-
-    /// Adds a job to the batch.
-    pub(crate) fn push(&mut self, queue: &'a Name, job: &'a CheckedJob) {
-        let name = queue.as_str();
-        let index = self
-            .names
-            .iter()
-            .position(|known| *known == name)
-            .unwrap_or_else(|| {
-                self.names.push(name);
-                self.names.len() - 1
-            });
-
-        let before = self.queues.len();
-        let given = job.given_numbers(queue);
-        let unique = job.keys.unique();
-        let serial = job.keys.serial();
-        add_optional(&mut self.unique_keys, before, unique.map(|(key, _)| key));
-        add_optional(&mut self.repeats, before, given.on_repeat.map(Repeat::as_str));
-        add_optional(&mut self.serial_keys, before, serial.map(|(key, _)| key));
-        add_optional(&mut self.serial_limits, before, given.serial_limit);
-        add_optional(&mut self.trace_contexts, before, job.trace_context.as_deref());
-        add_optional(&mut self.options, before, job.given_extras(queue));
-
-        self.queues
-            .push(i32::try_from(index + 1).expect("a batch is bounded"));
-        let (delay, run_at) = match job.start {
-            Start::Now => (None, None),
-            Start::After(delay) => (Some(delay), None),
-            Start::At(time) => (None, Some(time)),
-        };
-        self.delays.push(delay);
-        self.run_ats.push(run_at);
-        self.priorities.push(given.priority);
-        self.expiries.push(job.expires_after);
-        self.attempts.push(given.max_attempts);
-        self.visibilities.push(given.visibility_timeout_s);
-        self.backoffs.push(given.backoff_base_s);
-        self.retentions.push(job.options.dead_letter_retention_s);
-        self.boundaries.push(job.boundary);
-        self.payloads.push(job.payload.as_bytes());
-    }
-
-    /// Returns the parameters `$1` to `$19` of the three statements.
-    pub(crate) fn parameters(&self) -> [Parameter<'_>; 19] {
-        [
-            (&self.now, Type::INT8),
-            (&self.names, Type::TEXT_ARRAY),
-            (&self.queues, Type::INT4_ARRAY),
-            (&self.delays, Type::INT8_ARRAY),
-            (&self.run_ats, Type::INT8_ARRAY),
-            (&self.priorities, Type::INT8_ARRAY),
-            (&self.expiries, Type::INT8_ARRAY),
-            (&self.attempts, Type::INT8_ARRAY),
-            (&self.visibilities, Type::INT8_ARRAY),
-            (&self.backoffs, Type::INT8_ARRAY),
-            (&self.retentions, Type::INT8_ARRAY),
-            (&self.boundaries, Type::INT8_ARRAY),
-            (&self.payloads, Type::BYTEA_ARRAY),
-            (&self.unique_keys, Type::TEXT_ARRAY),
-            (&self.repeats, Type::TEXT_ARRAY),
-            (&self.serial_keys, Type::TEXT_ARRAY),
-            (&self.serial_limits, Type::INT8_ARRAY),
-            (&self.trace_contexts, Type::TEXT_ARRAY),
-            (&self.options, Type::TEXT_ARRAY),
-        ]
-    }
-}
-
-/// Adds a value of the next job, which follows `before` jobs. The column stays `None` until a job has a value.
-fn add_optional<T: Clone>(column: &mut Option<Vec<Option<T>>>, before: usize, value: Option<T>) {
-    if column.is_some() || value.is_some() {
-        column.get_or_insert_with(|| vec![None; before]).push(value);
-    }
-}
-
 /// Runs a statement about a claim. Its parameters are the time, the queue, the job, the token and the worker,
 /// and then `more`.
 pub(crate) async fn with_claim(
@@ -274,7 +108,7 @@ pub(crate) async fn with_claim(
 }
 
 /// The first column of a result's first row. Fails with `Error::Lost` if there is no row.
-pub(crate) fn one<'r, T: FromSql<'r>>(rows: &'r [Row]) -> Result<T, Error> {
+pub(crate) fn first_value<'r, T: FromSql<'r>>(rows: &'r [Row]) -> Result<T, Error> {
     let row = rows.first().ok_or(Error::Lost)?;
     Ok(row.try_get(0)?)
 }

@@ -4,7 +4,7 @@ use esker_coord_api::{MAX_UNUSED_PLACES, Name, channels};
 use esker_db_postgres::Database;
 use tokio_postgres::types::Type;
 
-use super::job::one;
+use super::job::first_value;
 use crate::Error;
 
 const UNUSED: &str = "SELECT {schema}.unused_places($1, $2, $3)";
@@ -17,7 +17,7 @@ pub(crate) async fn unused(database: &Database, queue: &Name) -> Result<Vec<i64>
         (&queue.as_str() as _, Type::TEXT),
         (&most as _, Type::INT8),
     ];
-    Ok(one(&database.read(UNUSED, &parameters).await?)?)
+    Ok(first_value(&database.read(UNUSED, &parameters).await?)?)
 }
 
 pub(crate) async fn take(database: &Database, queue: &Name, holders: &[i64]) -> Result<bool, Error> {
@@ -26,7 +26,7 @@ pub(crate) async fn take(database: &Database, queue: &Name, holders: &[i64]) -> 
         (&queue.as_str() as _, Type::TEXT),
         (&holders as _, Type::INT8_ARRAY),
     ];
-    let has_taken: bool = one(&database.write(TAKE, &parameters).await?)?;
+    let has_taken: bool = first_value(&database.write(TAKE, &parameters).await?)?;
     database.wake(has_taken.then(|| channels::queue(queue)));
     Ok(has_taken)
 }

@@ -6,7 +6,7 @@ use esker_coord_api::{Claim, Name};
 use esker_db_postgres::{Call, Database, Error};
 use tokio_postgres::types::Type;
 
-use super::job::{one, with_claim};
+use super::job::{first_value, with_claim};
 
 const WITH_READERS: &str = "SELECT {schema}.jobs_with_readers($1)";
 const REPORT: &str = "SELECT {schema}.report($1, $2, $3, $4, $5, $6::text::json)";
@@ -38,7 +38,7 @@ impl Call for ReportResult {
     async fn run_unless_held(database: &Database, calls: &[&Self]) -> Result<Vec<Option<()>>, Error> {
         let jobs: Vec<_> = calls.iter().map(|call| call.claim.id).collect();
         let rows = database.read(WITH_READERS, &[(&jobs, Type::INT8_ARRAY)]).await?;
-        let with_readers: Vec<i64> = one(&rows)?;
+        let with_readers: Vec<i64> = first_value(&rows)?;
         Ok(jobs
             .iter()
             .map(|job| (!with_readers.contains(job)).then_some(()))

@@ -1,10 +1,7 @@
 //! The settings of queues (CQ-11). The functions of `settings.sql` obey them.
 //!
-//! A queue's *gate* is its settings together with the state of its rate limit (`slot_second`, `slot_part`) and of its
-//! fair turns (`round`). The *owners* of a setting are the apps that have declared it. The column `options` has the
-//! owners, and the settings that have no column of their own.
-//!
-//! A *claim* is a worker's request for jobs. In the statements, `{schema}` stands for the store's schema.
+//! A row of `queue_settings` is a [`Gate`]. Its column `options` has the [`SettingOwners`], and the settings that have no column of
+//! their own.
 
 use esker_coord_api::{
     Controls, Gate, Name, Owners, QueueSettings, Rate, ScheduleOptions, SettingOwners, SettingsEdit,
@@ -38,8 +35,8 @@ pub(crate) async fn edit(
     let rows = transaction.query(GATES, std::slice::from_ref(&name)).await?;
 
     let mut gate = rows.first().map_or_default(read);
-    // Column 10 is `options`. Its stored JSON is carried over, with the new owners and settings written into it.
-    let earlier: Option<&str> = rows.first().and_then(|row| row.get(10));
+    // The stored JSON is carried over, with the new owners and settings written into it.
+    let earlier: Option<&str> = rows.first().and_then(|row| row.get("options"));
     let mut owners = SettingOwners::from_options(earlier);
     owners.apply(&mut gate, edit);
     let options = settings_to_options(&gate.settings, Some(&owners.to_options(earlier)));
@@ -69,7 +66,10 @@ pub(crate) async fn edit(
 pub(crate) async fn controls(database: &Database) -> Result<Controls, Error> {
     let mut controls = Controls::default();
     let gates = database.read(GATES, &[(&None::<&str>, Type::TEXT)]).await?;
-    controls.queues = gates.iter().map(|row| (row.get(0), read(row).settings)).collect();
+    controls.queues = gates
+        .iter()
+        .map(|row| (row.get("queue"), read(row).settings))
+        .collect();
     Ok(controls)
 }
 
@@ -78,8 +78,8 @@ pub(crate) async fn owners(database: &Database) -> Result<Owners, Error> {
     let mut all = Owners::default();
     for row in database.read(GATES, &[(&None::<&str>, Type::TEXT)]).await? {
         let settings = read(&row).settings;
-        let owners = SettingOwners::from_options(row.get(10));
-        all.queues.insert(row.get(0), (settings, owners));
+        let owners = SettingOwners::from_options(row.get("options"));
+        all.queues.insert(row.get("queue"), (settings, owners));
     }
 
     for row in database.read(SCHEDULE_OPTIONS, &[]).await? {
@@ -92,21 +92,21 @@ pub(crate) async fn owners(database: &Database) -> Result<Owners, Error> {
 /// Reads a row of [`GATES`].
 fn read(row: &Row) -> Gate {
     let mut gate = Gate {
-        settings: settings_from_options(row.get(10)),
+        settings: settings_from_options(row.get("options")),
         ..Gate::default()
     };
 
     let settings = &mut gate.settings;
-    settings.paused = row.get(1);
-    settings.concurrency = row.get(2);
+    settings.paused = row.get("paused");
+    settings.concurrency = row.get("concurrency");
     settings.rate = row
-        .get::<_, Option<i64>>(3)
-        .map(|jobs| Rate::new(jobs, row.get(4)));
-    settings.fair = row.get(5);
-    settings.isolate = row.get(6);
+        .get::<_, Option<i64>>("rate_jobs")
+        .map(|jobs| Rate::new(jobs, row.get("rate_seconds")));
+    settings.fair = row.get("fair");
+    settings.isolate = row.get("isolate");
 
-    gate.slot_second = row.get(7);
-    gate.slot_part = row.get(8);
-    gate.round = row.get(9);
+    gate.slot_second = row.get("slot_second");
+    gate.slot_part = row.get("slot_part");
+    gate.round = row.get("round");
     gate
 }

@@ -4,6 +4,7 @@ use esker_coord_api::{
     BoxFuture, CheckedSchedule, Firing, Name, Result, ScheduleEngine, ScheduleQuery, StoredSchedule,
 };
 
+use super::firing;
 use crate::{PostgresEngine, admin::rewind, schedules};
 
 impl ScheduleEngine for PostgresEngine {
@@ -24,7 +25,7 @@ impl ScheduleEngine for PostgresEngine {
     }
 
     fn fire_schedules(&self, lock: Name, fence: i64) -> BoxFuture<'_, Result<Firing>> {
-        self.run(move |database| async move { schedules::fire(&database, &lock, fence).await })
+        self.run(move |database| async move { firing::fire(&database, &lock, fence).await })
     }
 
     fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<Option<i64>>> {

@@ -1,15 +1,7 @@
 //! The failures, lag and deletion of consumers (CS-15, CS-18, CI-23).
 //!
-//! A *consumer* is a named reader of a stream. It saves the *offset* (position) of the last event that it has
-//! processed. A failure of its handler is stored with the offset that was saved at the time, and counts only while the
-//! consumer stays at that offset. A worker that runs a consumer holds a lock for it.
-//!
-//! The column `consumer` has the consumer's *key*: its name with NUL escaped, and shortened if it is too long for an
-//! index. `long_name` then has the whole name.
-//!
-//! In the statements, `{schema}` stands for the store's schema. `database.now()` is the time of a test's clock, or
-//! `None`, for which the SQL function `clock` reads the server's time. `lag_after` counts a stream's offsets after a
-//! given one, including those whose events were *trimmed* (deleted from the start of the stream).
+//! A handler's failure is stored with the offset that was saved at the time, and counts only while the consumer stays there. The SQL
+//! function `lag_after` counts a stream's offsets after a given one, including those whose events were trimmed.
 
 use esker_coord_api::{
     ConsumerChange, ConsumerDeletion, ConsumerFailure, ConsumerQuery, ConsumerStatus, Name, StoredConsumer,
@@ -18,10 +10,10 @@ use esker_coord_api::{
 use esker_db_postgres::{Database, Parameter};
 use tokio_postgres::{Row, types::Type};
 
-use super::Consumer;
+use super::offsets::ConsumerKey;
 use crate::{
     Error,
-    queues::job::one,
+    queues::job::first_value,
     text::{escape, unescape},
 };
 
@@ -82,7 +74,10 @@ const FAILING: &str = statuses!("failure IS NOT NULL", "stream, name");
 const SLOWEST: &str = statuses!("true", "failure IS NULL, created_at, stream, name");
 
 /// Reads a consumer's saved offset and its stored failure. Returns `None` if the consumer does not exist.
-pub(super) async fn read(database: &Database, consumer: &Consumer) -> Result<Option<StoredConsumer>, Error> {
+pub(super) async fn read(
+    database: &Database,
+    consumer: &ConsumerKey,
+) -> Result<Option<StoredConsumer>, Error> {
     let rows = database.read(READ, &consumer.parameters()).await?;
     Ok(rows.first().map(|row| {
         let failure = Option::zip(row.get(1), row.get(2));
@@ -98,7 +93,7 @@ pub(super) async fn read(database: &Database, consumer: &Consumer) -> Result<Opt
 /// Returns whether the change has applied.
 pub(super) async fn change(
     database: &Database,
-    consumer: &Consumer,
+    consumer: &ConsumerKey,
     change: ConsumerChange,
 ) -> Result<bool, Error> {
     let (statement, values): (_, &[Parameter<'_>]) = match &change {
@@ -123,7 +118,7 @@ pub(super) async fn change(
 /// Stores a consumer's failure, or deletes the stored one for `None`.
 pub(super) async fn set_failure(
     database: &Database,
-    consumer: &Consumer,
+    consumer: &ConsumerKey,
     failure: Option<StoredFailure>,
 ) -> Result<(), Error> {
     let [stream, key] = consumer.parameters();
@@ -140,7 +135,7 @@ pub(super) async fn set_failure(
 /// Deletes a consumer, unless a worker holds its lock (CS-18).
 pub(super) async fn delete(
     database: &Database,
-    consumer: &Consumer,
+    consumer: &ConsumerKey,
     lock: &Name,
 ) -> Result<ConsumerDeletion, Error> {
     let [stream, key] = consumer.parameters();
@@ -153,8 +148,9 @@ pub(super) async fn delete(
 
     // The statement waits for a transaction that has saved the consumer's offset.
     let rows = database.write_waiting(DELETE, &parameters).await?;
-    // `one` reads the first column: whether the lock is held. The second says whether a consumer was deleted.
-    Ok(match (one(&rows)?, rows[0].get(1)) {
+    let is_running = first_value(&rows)?;
+    let was_deleted = rows[0].get(1);
+    Ok(match (is_running, was_deleted) {
         (true, _) => ConsumerDeletion::Running,
         (false, true) => ConsumerDeletion::Deleted,
         (false, false) => ConsumerDeletion::Missing,

@@ -13,16 +13,20 @@ use super::{consumers, newest_offsets::NewestOffset};
 use crate::{
     PostgresEngine,
     admin::inspect,
-    engine::share,
-    queues::job::one,
-    streams::{self, Consumer, GET_OFFSET, Publish, SAVE_OFFSET, StreamRead, save_answer, saved},
+    engine::submit,
+    queues::job::first_value,
+    streams::{
+        self, StreamRead,
+        append::Publish,
+        offsets::{ConsumerKey, GET_OFFSET, SAVE_OFFSET, read_save_result, read_saved_offset},
+    },
 };
 
 const DELETE_STREAM: &str = "SELECT {schema}.delete_stream($1)";
 
 impl StreamEngine for PostgresEngine {
     fn publish(&self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        share(&self.publishes, Publish { stream, events })
+        submit(&self.publishes, Publish { stream, events })
     }
 
     fn read(&self, stream: Name, from: ReadFrom, limit: usize) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
@@ -41,17 +45,19 @@ impl StreamEngine for PostgresEngine {
         from: RangeInclusive<i64>,
     ) -> BoxFuture<'_, Result<SavedOffset>> {
         self.run(move |database| async move {
-            let consumer = Consumer::new(&stream, &consumer);
-            let saving = consumer.saving(&offset, &from);
+            let consumer = ConsumerKey::new(&stream, &consumer);
+            let saving = consumer.save_parameters(&offset, &from);
             let rows = database.write_waiting(SAVE_OFFSET, &saving).await?;
-            Ok(save_answer(&rows, offset)?)
+            Ok(read_save_result(&rows, offset)?)
         })
     }
 
     fn get_offset(&self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>> {
         self.run(move |database| async move {
-            let consumer = Consumer::new(&stream, &consumer);
-            Ok(saved(&database.read(GET_OFFSET, &consumer.parameters()).await?))
+            let consumer = ConsumerKey::new(&stream, &consumer);
+            Ok(read_saved_offset(
+                &database.read(GET_OFFSET, &consumer.parameters()).await?,
+            ))
         })
     }
 
@@ -60,11 +66,11 @@ impl StreamEngine for PostgresEngine {
     }
 
     fn newest_offset(&self, stream: Name) -> BoxFuture<'_, Result<i64>> {
-        share(&self.newest_offsets, NewestOffset(stream))
+        submit(&self.newest_offsets, NewestOffset(stream))
     }
 
     fn consumer(&self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<Option<StoredConsumer>>> {
-        let consumer = Consumer::new(&stream, &consumer);
+        let consumer = ConsumerKey::new(&stream, &consumer);
         self.run(move |database| async move { consumers::read(&database, &consumer).await })
     }
 
@@ -76,7 +82,7 @@ impl StreamEngine for PostgresEngine {
     ) -> BoxFuture<'_, Result<bool>> {
         self.run(move |database| async move {
             let has_applied =
-                consumers::change(&database, &Consumer::new(&stream, &consumer), change).await?;
+                consumers::change(&database, &ConsumerKey::new(&stream, &consumer), change).await?;
             database.wake([channels::stream(&stream)]);
             Ok(has_applied)
         })
@@ -88,7 +94,7 @@ impl StreamEngine for PostgresEngine {
         consumer: LocalName,
         failure: Option<StoredFailure>,
     ) -> BoxFuture<'_, Result<()>> {
-        let consumer = Consumer::new(&stream, &consumer);
+        let consumer = ConsumerKey::new(&stream, &consumer);
         self.run(move |database| async move { consumers::set_failure(&database, &consumer, failure).await })
     }
 
@@ -98,7 +104,7 @@ impl StreamEngine for PostgresEngine {
         consumer: LocalName,
         lock: Name,
     ) -> BoxFuture<'_, Result<ConsumerDeletion>> {
-        let consumer = Consumer::new(&stream, &consumer);
+        let consumer = ConsumerKey::new(&stream, &consumer);
         self.run(move |database| async move { consumers::delete(&database, &consumer, &lock).await })
     }
 
@@ -109,7 +115,7 @@ impl StreamEngine for PostgresEngine {
                 .write_waiting(DELETE_STREAM, &[(&stream.as_str(), Type::TEXT)])
                 .await?;
             database.wake([channels::stream(&stream)]);
-            Ok(one::<i64>(&rows)?.unsigned_abs())
+            Ok(first_value::<i64>(&rows)?.unsigned_abs())
         })
     }
 

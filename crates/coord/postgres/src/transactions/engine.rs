@@ -9,7 +9,7 @@ use esker_db_postgres::HeldTransaction;
 
 use crate::{
     PostgresEngine,
-    transactions::{joined::Joined, transaction::PostgresTransaction},
+    transactions::{joined::JoinedTransaction, transaction::PostgresTransaction},
 };
 
 impl TransactionEngine for PostgresEngine {
@@ -32,6 +32,9 @@ impl TransactionEngine for PostgresEngine {
         if self.is_closed() {
             return Err(esker_coord_api::Error::Closed);
         }
-        Ok(Box::new(Joined::new(self.database.clone(), transaction)))
+        Ok(Box::new(JoinedTransaction::new(
+            self.database.clone(),
+            transaction,
+        )))
     }
 }

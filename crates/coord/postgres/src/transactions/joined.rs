@@ -1,21 +1,14 @@
 //! Enqueues jobs, publishes events and saves offsets in a transaction that an application has opened with its own
-//! PostgreSQL driver (CJ-01, CJ-02). These *effects* commit or roll back with the application's own writes.
-//!
-//! A *claim* is a worker's temporary hold on a job. A *consumer* is a named reader of a stream, and saves its *offset*,
-//! the position up to which it has read. A *step* is a named part of a job whose result is saved, so that later
-//! attempts skip it.
+//! PostgreSQL driver (CJ-01, CJ-02). These effects commit or roll back with the application's own writes.
 //!
 //! The statements call the functions of `schema/plain.sql`, which assign offsets and wake listeners at the commit.
 //! So that any driver can run them, all statements take text and return at most one text value. Numbers are therefore
 //! passed as decimal text, bytes as hex, and lists as JSON.
 //!
-//! - `escape` encodes NUL, which PostgreSQL's text cannot contain, and `unescape` decodes it.
-//! - `key` returns the form in which a consumer's name is indexed: the escaped name, or the digest of a long name. Its
-//!   second value is the long name, if any.
-//! - `watch_client()` makes the server end the transaction if the client's host dies, so that its locks on jobs and
-//!   consumers are freed (CJ-61).
+//! The SQL function `watch_client` makes the server end the transaction if the client's host dies, so that its locks on jobs and
+//! consumers are freed (CJ-61).
 
-use std::{borrow::Cow, ops::RangeInclusive};
+use std::ops::RangeInclusive;
 
 use esker_coord_api::{
     BoxFuture, CheckedJob, CheckedSchedule, Claim, EngineEffects, Error, ForeignTransaction, Job, LocalName,
@@ -32,7 +25,7 @@ use crate::{
     schedules, single_row,
     streams::MAX_BYTES,
     streams::consumers::LOCK_VERSION,
-    text::{escape, key, unescape},
+    text::{IndexKey, escape, unescape},
     workflows::steps::StepStatement,
 };
 
@@ -99,12 +92,12 @@ fn get_job_sql() -> String {
 }
 
 /// Runs the store's effects in an application's transaction. The application commits it.
-pub(crate) struct Joined<'t> {
+pub(crate) struct JoinedTransaction<'t> {
     database: Database,
     transaction: Box<dyn ForeignTransaction + 't>,
 }
 
-impl<'t> Joined<'t> {
+impl<'t> JoinedTransaction<'t> {
     pub(crate) fn new(database: Database, transaction: Box<dyn ForeignTransaction + 't>) -> Self {
         Self {
             database,
@@ -121,7 +114,7 @@ impl<'t> Joined<'t> {
         Ok(self.transaction.run(&sql, parameters).await?)
     }
 
-    /// The current time, as a parameter. It is `None`, which selects the server's clock, unless a test drives the time.
+    /// [`Database::now`] as a parameter.
     fn now(&self) -> Option<String> {
         self.database.now().map(|now| now.to_string())
     }
@@ -167,7 +160,7 @@ impl<'t> Joined<'t> {
     }
 }
 
-impl EngineEffects for Joined<'_> {
+impl EngineEffects for JoinedTransaction<'_> {
     fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         Box::pin(async move {
             // Commits that send `NOTIFY` slow each other down, so under load this one does not.
@@ -219,8 +212,8 @@ impl EngineEffects for Joined<'_> {
 
     fn schedule(&mut self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<Option<i64>>> {
         Box::pin(async move {
-            let given = self.now();
-            let now = from_json(self.query(schedules::NOW, &[given.as_deref()]).await?)?;
+            let test_time = self.now();
+            let now = from_json(self.query(schedules::NOW, &[test_time.as_deref()]).await?)?;
             from_json(
                 self.query(schedules::STORE, &[Some(&schedule.to_json(now))])
                     .await?,
@@ -263,8 +256,7 @@ impl EngineEffects for Joined<'_> {
         from: RangeInclusive<i64>,
     ) -> BoxFuture<'_, Result<SavedOffset>> {
         Box::pin(async move {
-            // `key` is what the index stores. `long_name` is set if that is only a digest.
-            let (key, long_name) = key(consumer.as_str());
+            let IndexKey { key, long_name } = IndexKey::of(consumer.as_str());
             let [new, lowest, highest] =
                 [offset, *from.start(), *from.end()].map(|number| number.to_string());
             let parameters = [
@@ -275,16 +267,15 @@ impl EngineEffects for Joined<'_> {
                 Some(&lowest),
                 Some(&highest),
             ];
-            let answer: StoredOffset = from_json(self.query(SAVE_OFFSET, &parameters).await?)?;
-            // The result is the offset that is now saved, or a refusal if `offset` is beyond the stream's newest event.
-            Ok(answer.answer(offset))
+            let stored: StoredOffset = from_json(self.query(SAVE_OFFSET, &parameters).await?)?;
+            Ok(stored.answer(offset))
         })
     }
 
     fn get_offset(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>> {
         Box::pin(async move {
             let escaped = escape(consumer.as_str());
-            let key = key(consumer.as_str()).0;
+            let key = IndexKey::of(consumer.as_str()).key;
             let parameters = [Some(stream.as_str()), Some(&escaped), Some(&key)];
             from_json(self.query(GET_OFFSET, &parameters).await?)
         })
@@ -292,7 +283,7 @@ impl EngineEffects for Joined<'_> {
 
     fn consumer_version(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<Option<i64>>> {
         Box::pin(async move {
-            let key = key(consumer.as_str()).0;
+            let key = IndexKey::of(consumer.as_str()).key;
             let found = self
                 .query(LOCK_VERSION, &[Some(stream.as_str()), Some(&key)])
                 .await?;
@@ -323,17 +314,17 @@ impl EngineEffects for Joined<'_> {
         Box::pin(async move {
             let (after, consumer) = match &from {
                 ReadFrom::After(offset) => (*offset, None),
-                ReadFrom::Saved(consumer) => (0, Some((escape(consumer.as_str()), key(consumer.as_str()).0))),
+                ReadFrom::Saved(consumer) => (0, Some(consumer.as_str())),
             };
+            let escaped = consumer.map(escape);
+            let key = consumer.map(|name| IndexKey::of(name).key);
             let limit = i64::try_from(limit).unwrap_or(i64::MAX);
             let [after, limit, bytes] = [after, limit, MAX_BYTES].map(|number| number.to_string());
             let parameters = [
                 Some(stream.as_str()),
                 Some(&after),
-                consumer
-                    .as_ref()
-                    .map(|(escaped, _): &(Cow<'_, str>, _)| &**escaped),
-                consumer.as_ref().map(|(_, key): &(_, Cow<'_, str>)| &**key),
+                escaped.as_deref(),
+                key.as_deref(),
                 Some(&limit),
                 Some(&bytes),
             ];
@@ -347,7 +338,6 @@ impl EngineEffects for Joined<'_> {
         })
     }
 
-    /// Runs an operation on the steps of a job.
     fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         Box::pin(async move {
             let StepStatement(parameters) = StepStatement::new(self.database.now(), &call);

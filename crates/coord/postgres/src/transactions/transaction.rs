@@ -1,13 +1,6 @@
-//! Transactions of callers: their own SQL and its side effects commit together (CT-*).
+//! The store's own transactions, in which the caller's SQL and the effects commit together (CT-*).
 //!
-//! *Coordination* is Esker's store of job queues and streams, and a *side effect* is one of its operations, such as
-//! enqueuing a job. The traits `EngineEffects` and `EngineTransaction` document each operation.
-//!
-//! - A *stream* is an ordered log of events, and an *offset* is a position in it. A *consumer* is a named reader that
-//!   saves its offset.
-//! - A *wake* is a hint to the listeners of a channel that they should read again. It is sent after the commit.
-//! - The *database handle* owns the connections, and other components, such as the event store, can share it.
-//! - `now` is the time of a test's manual clock. It is `None` otherwise, and the statements read the database's clock.
+//! [`EngineEffects`] and [`EngineTransaction`] document each operation.
 
 use std::{any::Any, collections::BTreeMap, future::Future, ops::RangeInclusive};
 
@@ -22,19 +15,22 @@ use crate::{
     Error,
     queues::{
         self,
-        acks::Claims,
-        job::{self, NewJobs, one},
+        acks::ClaimArrays,
+        job::{self, first_value},
+        new_jobs::NewJobs,
     },
     schedules,
     streams::consumers::LOCK_VERSION,
     streams::{
-        Append, AppendMode, Consumer, GET_OFFSET, LateEvent, SAVE_OFFSET, StreamRead, save_answer, saved,
+        StreamRead,
+        append::{Append, AppendMode, LateEvent},
+        offsets::{ConsumerKey, GET_OFFSET, SAVE_OFFSET, read_save_result, read_saved_offset},
     },
     text::escape,
     workflows::{repair::CANCEL_WITH_CHILDREN, steps::StepStatement},
 };
 
-/// Locks the offset of the consumer `$2` in the stream `$1`. The handle replaces `{schema}` with the schema's name.
+/// Locks the offset of the consumer `$2` in the stream `$1`.
 const LOCK_CONSUMER: &str = "SELECT {schema}.lock_consumer($1, $2)";
 
 /// Coordination's side effects in a transaction of the database handle. Dropping it rolls back.
@@ -46,8 +42,7 @@ const LOCK_CONSUMER: &str = "SELECT {schema}.lock_consumer($1, $2)";
 pub struct PostgresTransaction {
     /// The open database transaction, on a connection of its own. Its `wake` takes effect at the commit.
     held: HeldTransaction,
-    /// The *late* events, those that are kept back, by stream.
-    late: BTreeMap<Name, Vec<LateEvent>>,
+    kept_back: BTreeMap<Name, Vec<LateEvent>>,
 }
 
 impl PostgresTransaction {
@@ -57,7 +52,7 @@ impl PostgresTransaction {
     pub fn on(held: HeldTransaction) -> Self {
         Self {
             held,
-            late: BTreeMap::new(),
+            kept_back: BTreeMap::new(),
         }
     }
 
@@ -81,17 +76,16 @@ impl PostgresTransaction {
     fn keep_back(&mut self, stream: Name, events: Vec<NewEvent>, now: Option<i64>) {
         self.held.wake(channels::stream(&stream));
         let late = events.into_iter().map(|event| LateEvent::new(now, event));
-        self.late.entry(stream).or_default().extend(late);
+        self.kept_back.entry(stream).or_default().extend(late);
     }
 
     /// Appends the events of one stream that were kept back, and returns their offsets. Other publishers of
     /// the stream wait from now on.
-    async fn append(&mut self, stream: &Name, now: Option<i64>) -> Result<Vec<i64>, Error> {
-        let Some(events) = self.late.remove(stream) else {
+    async fn append_kept_back(&mut self, stream: &Name, now: Option<i64>) -> Result<Vec<i64>, Error> {
+        let Some(events) = self.kept_back.remove(stream) else {
             return Ok(Vec::new());
         };
 
-        // `Hold` waits for other publishers, and then keeps the stream locked while this transaction stays open.
         let append = Append::late(now, AppendMode::Hold, [(stream, &events)].into_iter());
         let rows = self.held.query(Append::SQL, &append.parameters()).await?;
         Ok(append.offsets(&rows)?.into_iter().flatten().collect())
@@ -108,12 +102,11 @@ impl PostgresTransaction {
 
     /// Appends the events that are still kept back, and commits.
     async fn finish(self) -> Result<(), Error> {
-        let Self { held, late } = self;
-        if late.is_empty() {
+        let Self { held, kept_back } = self;
+        if kept_back.is_empty() {
             held.commit().await?;
         } else {
-            // `Wait` also waits for other publishers, but is for an append that is sent together with the commit.
-            let append = Append::late(held.now(), AppendMode::Wait, late.iter());
+            let append = Append::late(held.now(), AppendMode::Wait, kept_back.iter());
             held.commit_with(Append::SQL, &append.parameters()).await?;
         }
         Ok(())
@@ -144,15 +137,14 @@ impl EngineEffects for PostgresTransaction {
 
             let rows = this.held.query(NewJobs::SQL, &all.parameters()).await?;
             this.held.wake(channels::queue(&queue));
-            // The result is a single value: the array of the jobs' ids.
-            Ok(one(&rows)?)
+            Ok(first_value(&rows)?)
         })
     }
 
     fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
         self.if_open(move |this| async move {
-            let claims = Claims::new(this.held.now(), claims.iter().map(|claim| (&queue, claim)));
-            let rows = this.held.query(Claims::ACK, &claims.parameters()).await?;
+            let claims = ClaimArrays::new(this.held.now(), claims.iter().map(|claim| (&queue, claim)));
+            let rows = this.held.query(ClaimArrays::ACK, &claims.parameters()).await?;
             Ok(claims.acked(&rows))
         })
     }
@@ -161,20 +153,20 @@ impl EngineEffects for PostgresTransaction {
         self.if_open(move |this| async move {
             let parameters = [(&queue.as_str() as _, Type::TEXT), (&id as _, Type::INT8)];
             let rows = this.held.query(CANCEL_WITH_CHILDREN, &parameters).await?;
-            Ok(one::<i64>(&rows)?.unsigned_abs())
+            Ok(first_value::<i64>(&rows)?.unsigned_abs())
         })
     }
 
     fn schedule(&mut self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<Option<i64>>> {
         self.if_open(move |this| async move {
-            let given = this.held.now();
+            let test_time = this.held.now();
             let now = this
                 .held
-                .query("SELECT {schema}.clock($1)", &[(&given, Type::INT8)])
+                .query("SELECT {schema}.clock($1)", &[(&test_time, Type::INT8)])
                 .await?;
-            let row = schedule.to_json(one(&now)?);
+            let row = schedule.to_json(first_value(&now)?);
             let rows = this.held.query(schedules::STORE, &[(&row, Type::TEXT)]).await?;
-            Ok(one::<&str>(&rows)?.parse().ok())
+            Ok(first_value::<&str>(&rows)?.parse().ok())
         })
     }
 
@@ -184,7 +176,7 @@ impl EngineEffects for PostgresTransaction {
                 .held
                 .query(schedules::REMOVE, &[(&name.as_str(), Type::TEXT)])
                 .await?;
-            Ok(one::<&str>(&rows)? == "true")
+            Ok(first_value::<&str>(&rows)? == "true")
         })
     }
 
@@ -194,7 +186,7 @@ impl EngineEffects for PostgresTransaction {
             let count = events.len();
 
             this.keep_back(stream.clone(), events, now);
-            let mut offsets = this.append(&stream, now).await?;
+            let mut offsets = this.append_kept_back(&stream, now).await?;
             // Events that were kept back before have the first offsets.
             Ok(offsets.split_off(offsets.len().saturating_sub(count)))
         })
@@ -223,15 +215,15 @@ impl EngineEffects for PostgresTransaction {
         from: RangeInclusive<i64>,
     ) -> BoxFuture<'_, Result<SavedOffset>> {
         self.if_open(move |this| async move {
-            let consumer = Consumer::new(&stream, &consumer);
-            let saving = consumer.saving(&offset, &from);
-            match save_answer(&this.held.query(SAVE_OFFSET, &saving).await?, offset)? {
+            let consumer = ConsumerKey::new(&stream, &consumer);
+            let saving = consumer.save_parameters(&offset, &from);
+            match read_save_result(&this.held.query(SAVE_OFFSET, &saving).await?, offset)? {
                 // The offset is beyond the stream's newest event, but may be meant for an event that is kept back. So
                 // append those events, and try again.
-                SavedOffset::BeyondNewest(_) if this.late.contains_key(&stream) => {
+                SavedOffset::BeyondNewest(_) if this.kept_back.contains_key(&stream) => {
                     let now = this.held.now();
-                    this.append(&stream, now).await?;
-                    Ok(save_answer(
+                    this.append_kept_back(&stream, now).await?;
+                    Ok(read_save_result(
                         &this.held.query(SAVE_OFFSET, &saving).await?,
                         offset,
                     )?)
@@ -244,14 +236,16 @@ impl EngineEffects for PostgresTransaction {
     fn get_offset(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>> {
         self.if_open(move |this| async move {
             this.lock_offset(&stream, &consumer).await?;
-            let consumer = Consumer::new(&stream, &consumer);
-            Ok(saved(&this.held.query(GET_OFFSET, &consumer.parameters()).await?))
+            let consumer = ConsumerKey::new(&stream, &consumer);
+            Ok(read_saved_offset(
+                &this.held.query(GET_OFFSET, &consumer.parameters()).await?,
+            ))
         })
     }
 
     fn consumer_version(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<Option<i64>>> {
         self.if_open(move |this| async move {
-            let consumer = Consumer::new(&stream, &consumer);
+            let consumer = ConsumerKey::new(&stream, &consumer);
             let rows = this.held.query(LOCK_VERSION, &consumer.parameters()).await?;
             Ok(rows.first().and_then(|row| row.get::<_, &str>(0).parse().ok()))
         })
@@ -261,7 +255,6 @@ impl EngineEffects for PostgresTransaction {
         self.if_open(move |this| async move {
             let parameters = [(&queue.as_str() as _, Type::TEXT), (&id as _, Type::INT8)];
             let rows = this.held.query(queues::GET, &parameters).await?;
-            // The job's columns begin at index 0.
             Ok(rows.first().map(|row| job::read(row, 0, &queue)))
         })
     }
@@ -279,7 +272,7 @@ impl EngineEffects for PostgresTransaction {
 
             // A transaction must see its own events, so those that were kept back are appended first.
             let now = this.held.now();
-            this.append(&stream, now).await?;
+            this.append_kept_back(&stream, now).await?;
 
             let reading = StreamRead::new(stream, from, limit);
             let rows = this.held.query(StreamRead::SQL, &reading.parameters()).await?;
@@ -289,14 +282,13 @@ impl EngineEffects for PostgresTransaction {
 
     fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         Box::pin(async move {
-            // A step is a named part of a job whose result is saved. The statement returns its reply as one text.
             let statement = StepStatement::new(self.held.now(), &call);
             let answer = self.if_open(move |this| async move {
                 let rows = this
                     .held
                     .query(StepStatement::SQL, &statement.parameters())
                     .await?;
-                Ok(one::<Option<String>>(&rows)?)
+                Ok(first_value::<Option<String>>(&rows)?)
             });
             StepReply::parse(answer.await?.as_deref())
         })
@@ -316,10 +308,10 @@ impl EngineTransaction for PostgresTransaction {
     }
 
     fn commit(self: Box<Self>) -> BoxFuture<'static, Result<()>> {
-        let Self { held, late } = *self;
+        let Self { held, kept_back } = *self;
         Box::pin(async move {
             // `end_with` runs the commit in its own task, so that dropping this future does not undo it (CX-10).
-            let committed = held.end_with(|held| Self { held, late }.finish());
+            let committed = held.end_with(|held| Self { held, kept_back }.finish());
             Ok(committed.await?)
         })
     }

@@ -1,7 +1,4 @@
 //! The engine's calls for a worker's registration and maintenance.
-//!
-//! Each method forwards to `presence` (the registry of live workers) or to `maintenance` (retention and statistics).
-//! `PostgresEngine::run` lets the operation continue if its future is dropped.
 
 use esker_coord_api::{Activity, BoxFuture, Name, NextTime, Result, WorkerEngine};
 

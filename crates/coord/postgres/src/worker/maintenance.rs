@@ -4,8 +4,7 @@
 //! keys whose retention has ended.
 //!
 //! Activity is counted by minute, in a ring of `ACTIVITY_MINUTES` rows for each queue. A minute's *slot* is its
-//! position in that ring. `database.now()` is the time of a test's clock, or `None`, for which the SQL function
-//! `clock` reads the database's clock.
+//! position in that ring.
 
 use esker_coord_api::{
     ACTIVITY_MINUTES, Activity, ActivityByQueue, MAX_PRUNED, Name, NextTime, next_pruning,

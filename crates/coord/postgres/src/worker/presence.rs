@@ -2,9 +2,6 @@
 //!
 //! A worker registers again periodically, which updates its `seen_at`. An entry is stale once that time is more than
 //! `WORKER_TTL_S` away from the present, in either direction, because the clock may be set back.
-//!
-//! `database.now()` is the time of a test's clock, or `None`, for which the SQL function `clock` reads the database's
-//! clock.
 
 use esker_coord_api::WORKER_TTL_S;
 use esker_db_postgres::Database;

@@ -6,7 +6,7 @@ use esker_coord_api::{
 
 use crate::{
     PostgresEngine,
-    engine::share,
+    engine::submit,
     workflows::{
         repair,
         step_batches::{LoadSteps, SaveStep},
@@ -20,7 +20,7 @@ impl WorkflowEngine for PostgresEngine {
             let now = self.database.now();
             // A call that saves a result can share a commit. Any other call runs by itself.
             let reply = match SaveStep::of(now, &call) {
-                Some(save) => share(&self.saves, save),
+                Some(save) => submit(&self.step_saves, save),
                 None => {
                     let statement = StepStatement::new(now, &call);
                     let reads = call.action == StepAction::Read;
@@ -32,8 +32,7 @@ impl WorkflowEngine for PostgresEngine {
     }
 
     fn steps(&self, queue: Name, job: i64, after: String) -> BoxFuture<'_, Result<Option<Vec<Step>>>> {
-        // `self.loads` batches the concurrent loads of many jobs into one statement.
-        share(&self.loads, LoadSteps { queue, job, after })
+        submit(&self.step_loads, LoadSteps { queue, job, after })
     }
 
     fn children(

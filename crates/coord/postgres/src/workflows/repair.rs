@@ -1,20 +1,16 @@
 //! What an operator does about a job that is stuck (CP-10, CP-12, CI-05). The functions are in `worker/maintenance.sql`.
 //!
-//! Each Rust function calls the SQL function of the same name. `write_waiting` runs a statement that may wait for
-//! another transaction, and `one` reads its single value. `database.now()` is `None` unless a test sets the clock.
+//! Each Rust function calls the SQL function of the same name.
 
 use esker_coord_api::{Name, StepReset};
 use esker_db_postgres::Database;
 use tokio_postgres::types::Type;
 
-use crate::{Error, queues::job::one};
+use crate::{Error, queues::job::first_value};
 
 const REDRIVE_FROM: &str = "SELECT {schema}.redrive_from($1, $2, $3, $4, $5)";
 
 /// Makes a dead job pending again, and resets some of its steps. Returns whether it did.
-///
-/// A step is a saved partial result of the job. The steps in `reset.forget` are deleted. Those in `reset.reopen`
-/// count as not yet seen by the handler.
 pub(crate) async fn redrive_from(
     database: &Database,
     queue: &Name,
@@ -28,7 +24,9 @@ pub(crate) async fn redrive_from(
         (&reset.forget as _, Type::TEXT_ARRAY),
         (&reset.reopen as _, Type::TEXT_ARRAY),
     ];
-    Ok(one(&database.write_waiting(REDRIVE_FROM, &parameters).await?)?)
+    Ok(first_value(
+        &database.write_waiting(REDRIVE_FROM, &parameters).await?,
+    )?)
 }
 
 const RUN_NOW: &str = "SELECT {schema}.run_now($1, $2, $3)";
@@ -40,7 +38,7 @@ pub(crate) async fn run_now(database: &Database, queue: &Name, id: i64) -> Resul
         (&queue.as_str() as _, Type::TEXT),
         (&id as _, Type::INT8),
     ];
-    Ok(one(&database.write_waiting(RUN_NOW, &parameters).await?)?)
+    Ok(first_value(&database.write_waiting(RUN_NOW, &parameters).await?)?)
 }
 
 pub(crate) const CANCEL_WITH_CHILDREN: &str = "SELECT {schema}.cancel_with_children($1, $2)";
@@ -50,8 +48,7 @@ pub(crate) async fn cancel_with_children(database: &Database, queue: &Name, id: 
     let parameters = [(&queue.as_str() as _, Type::TEXT), (&id as _, Type::INT8)];
     let rows = database.write_waiting(CANCEL_WITH_CHILDREN, &parameters).await?;
 
-    let cancelled = one::<i64>(&rows)?.unsigned_abs();
-    // `Database` counts the deleted rows, and vacuums the table once there are many.
+    let cancelled = first_value::<i64>(&rows)?.unsigned_abs();
     database.note_dead_rows("jobs", cancelled);
     Ok(cancelled)
 }

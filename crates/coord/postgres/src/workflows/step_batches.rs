@@ -1,18 +1,8 @@
 //! Batches the two database calls that nearly every attempt of a workflow job makes: saving the result of a step, and
 //! loading the saved steps (CP-08).
 //!
-//! A *step* is a named part of a job whose result is saved. When the job runs again, its handler *replays*: it gets the
-//! saved results instead of repeating those steps.
-//!
-//! `SaveStep` and `LoadSteps` implement `Call`, so the database gathers concurrent calls of each type into a batch:
-//!
-//! - `run_unless_held` is the fast path. One statement answers the usual case for the whole batch (a new result, or a
-//!   job without steps), and never waits for another transaction. It returns `None` for each call that it cannot
-//!   answer.
-//! - Such a call moves to its *lane*, a separate queue that `lane` names, so that it delays no unrelated call.
-//! - `run` serves a lane, with one general statement for each call.
-//!
-//! `IN_FLIGHT` is the number of batches that run at once, and `weight` is a call's share of the size limit of a batch.
+//! The batch's statement handles only the usual case: a new result, or a job without steps. Any other call moves to its lane, and
+//! gets the general statement of `steps.rs`.
 
 use std::borrow::Cow;
 
@@ -22,16 +12,15 @@ use tokio_postgres::types::Type;
 
 use super::{steps, steps::StepStatement};
 use crate::{
-    queues::{acks::Claims, job::one},
+    queues::{acks::ClaimArrays, job::first_value},
     streams::BYTES_PER_ITEM,
 };
 
 /// A call that saves the result of a step, before the job's handler continues with that result.
 pub(crate) struct SaveStep {
-    /// The time of a test's clock, or `None` for the database's clock.
     now: Option<i64>,
     queue: Name,
-    /// The worker's hold on the job. The step is saved only while it is valid.
+    /// The step is saved only while this is valid.
     claim: Claim,
     name: Name,
     result: Payload,
@@ -93,7 +82,7 @@ impl Call for SaveStep {
             let rows = database
                 .write_waiting(StepStatement::SQL, &statement.parameters())
                 .await?;
-            replies.push(one(&rows)?);
+            replies.push(first_value(&rows)?);
         }
         Ok(replies)
     }
@@ -104,7 +93,7 @@ impl Call for SaveStep {
     ) -> Result<Vec<Option<Self::Answer>>, Error> {
         // The statement has one time for all calls: the latest of a test's clock, or `None` outside tests.
         let now = calls.iter().map(|call| call.now).max().flatten();
-        let claims = Claims::new(now, calls.iter().map(|call| (&call.queue, &call.claim)));
+        let claims = ClaimArrays::new(now, calls.iter().map(|call| (&call.queue, &call.claim)));
         let names: Vec<_> = calls.iter().map(|call| call.name.as_str()).collect();
         let results: Vec<_> = calls.iter().map(|call| call.result.as_bytes()).collect();
         let orders: Vec<_> = calls.iter().map(|call| call.order).collect();
@@ -117,9 +106,8 @@ impl Call for SaveStep {
             .write(SAVE, &[&claims.parameters()[..], &step_parameters].concat())
             .await?;
 
-        // `one` reads the single value of the result. A call that the statement did not store gets `None`, and so moves
-        // to its lane.
-        let stored: Vec<i64> = one::<Option<_>>(&rows)?.unwrap_or_default();
+        // A call that the statement did not store gets `None`, and so moves to its lane.
+        let stored: Vec<i64> = first_value::<Option<_>>(&rows)?.unwrap_or_default();
         let reply = |(rank, _)| stored.contains(&rank).then(|| Some("stored".to_owned()));
         Ok((1..).zip(calls).map(reply).collect())
     }
@@ -172,7 +160,7 @@ impl Call for LoadSteps {
 
         let jobs: Vec<_> = calls.iter().map(|call| call.job).collect();
         let rows = database.read(WITH_STEPS, &[(&jobs, Type::INT8_ARRAY)]).await?;
-        let with_steps: Vec<i64> = one(&rows)?;
+        let with_steps: Vec<i64> = first_value(&rows)?;
         // A job without steps gets an empty page at once. The others get the outer `None`, and move to their lanes.
         Ok(jobs
             .iter()

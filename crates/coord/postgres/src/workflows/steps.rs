@@ -1,17 +1,11 @@
-//! The steps of jobs (CP-*). The function `step` of `steps.sql` does the work.
-//!
-//! A step is a named part of a job whose result is saved, so that later attempts skip it. A step can also wait for a
-//! deadline, for child jobs, or for a *signal*: a value that is sent to the job from outside. This file encodes the
-//! actions on a step for SQL, and reads steps and children in pages.
-//!
-//! A *claim* is a worker's hold on a running job, identified by a token and the worker's name. A step is *answered*
-//! when it gets its value. Its *orders* record the sequence of a job's history, so that a later attempt can repeat it.
+//! Encodes the actions on a [`Step`] for SQL, and reads steps and children in pages (CP-*). The function `step` of `steps.sql` does
+//! the work.
 
 use esker_coord_api::{Child, Joined, Name, Payload, Step, StepAction, StepCall, Timer};
 use esker_db_postgres::{Database, Parameter};
 use tokio_postgres::{Row, types::Type};
 
-use crate::{Error, queues::job::one, streams::MAX_BYTES, text::escape};
+use crate::{Error, queues::job::first_value, streams::MAX_BYTES, text::escape};
 
 /// An action on a step, as the parameters of the SQL function `step`. They are all text, so that the statement can
 /// also run in a transaction that an application has opened with its own driver.
@@ -20,10 +14,8 @@ pub(crate) struct StepStatement(pub(crate) [Option<String>; 11]);
 impl StepStatement {
     pub(crate) const SQL: &'static str = "SELECT {schema}.step($1::bigint, $2, $3, $4::bigint, $5, $6::bigint, $7, $8, $9::bigint, $10::boolean, $11)";
 
-    /// Encodes a call. `now` is the time of a test's clock, or `None` for the database's clock.
+    /// Encodes a call. Values are sent as hex.
     pub(crate) fn new(now: Option<i64>, call: &StepCall) -> Self {
-        // `StepAction` documents each action. Values are sent as hex, and the claim that most actions carry is added
-        // below.
         let (verb, argument) = match &call.action {
             StepAction::Read => ("read", None),
             StepAction::Save(_, value) => ("save", Some(const_hex::encode(value.as_bytes()))),
@@ -42,9 +34,6 @@ impl StepStatement {
             StepAction::MarkUnreadable(_) => ("mark_unreadable", None),
         };
 
-        // The parameters are, in order: the time, the verb, the queue, the job, the step's name, the claim's token and
-        // worker, the verb's argument, the step's order, whether the handler receives the step's value, and the purpose
-        // of a wait (a sleep or a timeout).
         Self([
             now.map(|now| now.to_string()),
             Some(verb.to_owned()),
@@ -73,7 +62,7 @@ impl StepStatement {
         } else {
             database.write_waiting(Self::SQL, &self.parameters()).await?
         };
-        Ok(one(&rows)?)
+        Ok(first_value(&rows)?)
     }
 }
 
@@ -117,18 +106,20 @@ fn read(row: &Row) -> Option<Step> {
     step.deadline = row.get(3);
 
     let has_children: bool = row.get(4);
+    let [done, dead, cancelled, live] = [5, 6, 7, 8];
     let count = |column| row.get::<_, i64>(column).unsigned_abs();
-    // Columns 5 to 8 count the children that are done, dead, cancelled and still live.
-    step.children = has_children.then(|| (Joined::new(count(5), count(6), count(7)), count(8)));
+    step.children = has_children.then(|| {
+        (
+            Joined::new(count(done), count(dead), count(cancelled)),
+            count(live),
+        )
+    });
 
     step.answered_at = row.get(9);
-    // The orders say when the handler began the step, when it first got the value, and which of the job's signals the
-    // step is.
     step.begin_order = row.get(10);
     step.answer_order = row.get(11);
     step.signal_order = row.get(12);
     step.timer = Timer::named(row.get(13));
-    // This is true if the job has died because it could not decode the value.
     step.is_unreadable = row.get(14);
     Some(step)
 }
