@@ -1,7 +1,6 @@
 //! Runs a bulk operation for a command: shows its progress, and stops between two slices (CI-18).
 //!
-//! A bulk operation changes many jobs or events in *slices*, each of which is one transaction. Committed slices stay
-//! committed, so the user can run an interrupted command again.
+//! Committed slices stay committed, so the user can run an interrupted command again.
 
 use std::{
     io::{IsTerminal as _, stderr},
@@ -19,7 +18,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) struct BulkOutcome {
     /// The number of jobs or events that were changed.
     pub(crate) changed: u64,
-    /// The number of dead jobs that a redrive (a retry) has left dead, because other jobs have their unique keys.
+    /// The number of dead jobs that a redrive has left dead, because other jobs have their unique keys.
     pub(crate) blocked: u64,
     pub(crate) exit: Exit,
 }
@@ -54,9 +53,8 @@ pub(crate) async fn run(
             break Exit::Interrupted;
         }
 
-        // `false` means that no slice was left.
-        let committed = operation.next_slice().await;
-        if !committed.with_context(|| format!("stopped early ({})", progress(verb, &operation)))? {
+        let had_slice = operation.next_slice().await;
+        if !had_slice.with_context(|| format!("stopped early ({})", progress(verb, &operation)))? {
             break Exit::Done;
         }
 

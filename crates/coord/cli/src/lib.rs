@@ -42,8 +42,7 @@ use esker_support::{format, output, table};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The environment variable in which `lock run` gives its command the lock's fencing token: a number that increases
-/// whenever a free or expired lock is acquired. Despite its prefix, the variable is not a configuration key.
+/// The environment variable in which `lock run` gives its command the lock's fence. Despite its prefix, it is not a configuration key.
 pub const FENCE_VARIABLE: &str = "ESKER_FENCE";
 
 /// The environment variables that `queue work` sets for the program that runs a job: the job's id, the number of the

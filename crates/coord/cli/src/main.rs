@@ -41,7 +41,6 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    // `run_main` provides a large enough stack on Windows. `finish` prints any error, and returns the exit code.
     system::run_main(|| program::finish(run(&program::parse(Cli::command()))))
 }
 
@@ -59,19 +58,18 @@ fn run(matches: &ArgMatches) -> anyhow::Result<Exit> {
     )?;
 
     let store = store.or_else(|| variable("ESKER_STORE"));
+    let is_silent = false;
     let context = || {
         anyhow::Ok(Context {
             location: location::parse(store.as_deref().unwrap_or("esker.db"))?,
             sqlite: esker_db_sqlite::Options::default(),
-            // This text ends the error message if the database does not exist.
             missing_hint: if store.is_some() {
                 ""
             } else {
                 "; name your app's database with --store or ESKER_STORE"
             },
             json,
-            // Listens for Ctrl-C and SIGTERM. With `false` (not silent), the first signal prints a line.
-            interrupt: Interrupt::listen(false)?,
+            interrupt: Interrupt::listen(is_silent)?,
             relay: None,
         })
     };

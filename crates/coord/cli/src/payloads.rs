@@ -82,8 +82,7 @@ fn send_lines(batches: &mpsc::Sender<io::Result<Vec<Payload>>>, skip_blank: bool
 
     loop {
         let mut batch = Vec::new();
-        // This is `None` if the input goes on after the batch.
-        let end = loop {
+        let end_of_input = loop {
             let payload = match input.next_payload() {
                 Ok(Some(payload)) => payload,
                 Ok(None) => break Some(Ok(())),
@@ -121,8 +120,8 @@ fn send_lines(batches: &mpsc::Sender<io::Result<Vec<Payload>>>, skip_blank: bool
         };
 
         // Send the batch. Stop if the receiver is gone, or if the input has ended or failed.
-        if (!batch.is_empty() && batches.blocking_send(Ok(batch)).is_err()) || end.is_some() {
-            if let Some(Err(error)) = end {
+        if (!batch.is_empty() && batches.blocking_send(Ok(batch)).is_err()) || end_of_input.is_some() {
+            if let Some(Err(error)) = end_of_input {
                 let _ = batches.blocking_send(Err(error));
             }
             return;

@@ -1,9 +1,6 @@
 //! Opens the store for a command, and waits out failures of its database.
 //!
-//! The store is the SQLite file or PostgreSQL database with the queues, streams, locks and schedules. The program
-//! `esker` also uses the public functions for the store of its Nostr relay.
-//!
-//! In that program, `context.relay` has hooks that are told when the store is opened or a command waits for it.
+//! The program `esker` also uses the public functions for the store of its Nostr relay.
 
 mod waiting;
 
@@ -197,7 +194,6 @@ pub(crate) async fn run_when_available(
     };
 
     let opening = when_available(async || open(context, access, None).await, on_wait);
-    // `race` returns `None` if Ctrl-C or SIGTERM comes first.
     let Some(store) = context.interrupt.race(opening).await.transpose()? else {
         return Ok(Exit::Interrupted);
     };

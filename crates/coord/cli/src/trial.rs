@@ -6,7 +6,7 @@
 use clap::{ArgMatches, FromArgMatches as _};
 use esker_coord::{CancellationToken, NewEvent, Payload, WorkOptions};
 
-use crate::{commands::queue::EnqueueArgs, job_options::JobFlags};
+use crate::{commands::queue::enqueue::EnqueueArgs, job_options::JobFlags};
 
 /// Fails if the command could create a store, and any store would refuse its arguments.
 pub(super) async fn run(matches: &ArgMatches) -> anyhow::Result<()> {

@@ -34,8 +34,7 @@ const LISTED: usize = 10;
 
 /// The end of the error: a similar name if there is one, and otherwise the first names.
 fn describe_existing(kind: &str, name: &str, names: &[&str]) -> String {
-    // The user may have named an outbox (a queue of deliveries to external systems). Its queue's name is a prefix, a
-    // colon and that name.
+    // The user may have named an outbox. Its queue's name is a prefix, a colon and that name.
     let of_outbox = names
         .iter()
         .find(|existing| {

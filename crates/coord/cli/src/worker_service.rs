@@ -60,7 +60,6 @@ impl WorkerService {
         address: Option<SocketAddr>,
         work: impl AsyncFnOnce(&Store, &Metrics) -> anyhow::Result<Exit>,
     ) -> anyhow::Result<Exit> {
-        // If this process or its parent is PID 1, as in a container, this process must reap orphaned processes.
         #[cfg(target_os = "linux")]
         crate::orphans::start_reaping()?;
 
@@ -71,7 +70,6 @@ impl WorkerService {
             .with_state(Arc::clone(self));
         let _serving = serve_metrics(address, routes).await?;
 
-        // `Announce` creates a missing store and says so, because its path may be mistyped.
         let working = Box::pin(store::run_when_available(
             context,
             Access::Announce,

@@ -1,7 +1,6 @@
 //! `esker connect`: lets a program use the store through the worker protocol, on standard input and output.
 //!
-//! The store has the queues, streams and locks. The program starts this command as a child process, writes one request
-//! on each line, and reads the answers.
+//! The program starts this command as a child process, writes one request on each line, and reads the answers.
 
 #[cfg(feature = "postgres")]
 mod temporary;

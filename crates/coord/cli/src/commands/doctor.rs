@@ -106,7 +106,6 @@ async fn examine(context: &Context) -> anyhow::Result<Vec<Finding>> {
 
 /// Checks the queues, workers, schedules and consumers of an open store.
 async fn check_contents(store: &Store) -> esker_coord::Result<Vec<Finding>> {
-    // `controls` has the queues' settings. `slowest` lists the consumers that most need attention.
     let ((found, waits), controls, active, live, slowest, blocked) = tokio::try_join!(
         inspect_with_waits(store),
         engine(store).controls(),

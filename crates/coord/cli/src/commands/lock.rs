@@ -1,7 +1,4 @@
 //! `esker lock`: runs a command under a lock, lists the held locks, and releases a lock whose holder is gone.
-//!
-//! A lock in the store has an owner, and expires unless that owner renews it. Its *fence* is a number that grows with
-//! each new holder, so that a database can reject the writes of an earlier one.
 
 mod run;
 
@@ -48,7 +45,6 @@ enum Command {
 
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: LockArgs) -> anyhow::Result<Exit> {
-    // `Announce` creates a missing store, and tells the user. The other two modes need an existing store.
     let access = match args.command {
         Command::Run(_) => Access::Announce,
         Command::List => Access::Read,
@@ -100,7 +96,6 @@ async fn list(store: &Store, json: bool) -> anyhow::Result<Exit> {
 
     let mut rows = table::new(["lock", "owner", "fence", "expires in"]);
 
-    // Align the owner's column to the left.
     table::left(&mut rows, [1]);
     for lock in locks {
         rows.add_row([

@@ -84,7 +84,7 @@ pub(crate) async fn run(mut context: Context, args: Migrate) -> anyhow::Result<E
         .into());
     }
 
-    // Opening a store migrates it. `Announce` creates a missing store, and says so.
+    // Opening a store migrates it.
     let has_events = args.events || before.of("events") > 0;
     match &context.relay {
         Some(relay) if has_events => relay.migrate(location.clone()).await?,

@@ -1,32 +1,30 @@
 //! `esker queue`: enqueues, shows and works on jobs, and controls their queues.
 //!
-//! A job that has failed permanently is *dead*, and a *redrive* makes it pending again. An *outbox* is a queue of
-//! deliveries to external systems. `Store::inspected_queue` opens a queue by the name that `queue list` shows, which
-//! may be that of an outbox.
-//!
-//! A job may be a workflow, which saves its *steps* and can wait for a *signal*, a named value from outside. `queue
-//! signal` delivers one value under a name, and comes too late if the name has one already. `queue send` may be
-//! repeated, and the job receives those values in order.
+//! This file has the subcommands, and sends each to its function. `Store::inspected_queue` opens a queue by the name that
+//! `queue list` shows, which may be that of an outbox.
 
+mod changes;
+pub(crate) mod enqueue;
 mod jobs;
 mod repair;
 mod settings;
 mod show;
 mod work;
 
-use esker_coord::{Phase, Queue, SettingsChange, Store};
-use esker_coord_runtime::{JobList, JobOptions, engine, engine_of, inspect_without_streams};
-use esker_db_api::parse_seconds;
-use esker_support::time::parse_time;
+use esker_coord::{Phase, SettingsChange, Store};
+use esker_coord_runtime::{JobList, engine, engine_of, inspect_without_streams};
 use serde_json::json;
 
+use self::{
+    changes::{ChangedJobs, report},
+    enqueue::{EnqueueArgs, enqueue},
+    repair::SignalKind,
+};
 use crate::{
     bulk,
     context::Context,
     exit::Exit,
-    job_options::JobFlags,
     output::{self, printable},
-    payloads::Payloads,
     store::{self, Access},
     table, unknown_name,
 };
@@ -134,61 +132,8 @@ struct JobIds {
     ids: Vec<i64>,
 }
 
-#[derive(Debug, clap::Args)]
-#[command(override_usage = "esker queue enqueue [OPTIONS] <QUEUE> <PAYLOAD|--lines>")]
-pub(crate) struct EnqueueArgs {
-    /// The queue
-    queue: String,
-    #[command(flatten)]
-    payloads: Payloads,
-    /// The time until the job is ready, such as 90 (seconds) or 5m
-    #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<i64>)]
-    delay: Option<i64>,
-    /// Time at which the job is ready: Unix seconds, or a date such as 2027-03-01T09:00+01:00 (UTC by default)
-    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "delay")]
-    run_at: Option<i64>,
-    /// Skip the job if another with this key waits for a worker, and print that job's id
-    #[arg(
-        long,
-        visible_alias = "unique-key",
-        value_name = "KEY",
-        conflicts_with = "lines"
-    )]
-    unique: Option<String>,
-    /// Skip the job if another had this key, even one that is done, and print that job's id
-    #[arg(long, value_name = "KEY", conflicts_with_all = ["lines", "unique"])]
-    idempotency_key: Option<String>,
-    /// How long the idempotency key is remembered after the job is done [default: 1d]
-    #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<i64>, requires = "idempotency_key")]
-    idempotency_ttl: Option<i64>,
-    /// Run jobs with this key in order
-    #[arg(long, value_name = "KEY")]
-    serial: Option<String>,
-    /// The number of jobs with the serial key that may run at the same time [default: 1]
-    #[arg(long, value_name = "N", requires = "serial")]
-    serial_limit: Option<i64>,
-    #[command(flatten)]
-    flags: JobFlags,
-}
-
-impl EnqueueArgs {
-    pub(crate) fn options(&self) -> JobOptions {
-        JobOptions {
-            delay: self.delay,
-            run_at: self.run_at,
-            unique_key: self.unique.clone(),
-            idempotency_key: self.idempotency_key.clone(),
-            idempotency_ttl_s: self.idempotency_ttl,
-            serial_key: self.serial.clone(),
-            serial_limit: self.serial_limit,
-            ..self.flags.options()
-        }
-    }
-}
-
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: QueueArgs) -> anyhow::Result<Exit> {
-    // `Announce` creates a missing store, and says so. The other kinds of access need a store that exists.
     let access = match args.command {
         Command::Work(args) => return work::run(&context, args).await,
         Command::Enqueue(_) => Access::Announce,
@@ -235,9 +180,8 @@ async fn execute(store: &Store, command: Command, context: &Context) -> anyhow::
             settings::change(store, &args.queue, SettingsChange::new().paused(false), context).await?;
         }
         Command::Jobs { page, state } => jobs::list(store, page, state, json).await?,
-        // The third argument says whether the signal may be repeated.
-        Command::Signal(args) => repair::signal(store, args, false, json).await?,
-        Command::Send(args) => repair::signal(store, args, true, json).await?,
+        Command::Signal(args) => repair::signal(store, args, SignalKind::Single, json).await?,
+        Command::Send(args) => repair::signal(store, args, SignalKind::Repeatable, json).await?,
         Command::RunNow(args) => {
             let queue = queue(&args.queue)?;
             let changed = ChangedJobs::each(&args.ids, async |id| queue.run_now(id).await).await?;
@@ -275,18 +219,6 @@ async fn execute(store: &Store, command: Command, context: &Context) -> anyhow::
     Ok(Exit::Done)
 }
 
-async fn enqueue(queue: &Queue, args: EnqueueArgs) -> anyhow::Result<()> {
-    let options = args.options();
-    let mut batches = args.payloads.read();
-    while let Some(batch) = batches.recv().await {
-        let jobs = batch?.into_iter().map(|payload| options.job(payload));
-        for id in queue.enqueue_batch(jobs.collect::<Result<Vec<_>, _>>()?).await? {
-            output::line(id)?;
-        }
-    }
-    Ok(())
-}
-
 /// Fails if the queue does not exist. Commands that found nothing call it, so that a mistyped name does not look like an
 /// empty queue.
 async fn ensure_queue_exists(store: &Store, queue: &str) -> anyhow::Result<()> {
@@ -295,69 +227,9 @@ async fn ensure_queue_exists(store: &Store, queue: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints the number of jobs that a command changed. `verb` names the change, as in "deleted".
-async fn report(store: &Store, queue: &str, verb: &str, count: u64, json: bool) -> anyhow::Result<()> {
-    if count == 0 {
-        ensure_queue_exists(store, queue).await?;
-    }
-    output::result(json, json!({ verb: count }), format!("{verb} {count}"))?;
-    Ok(())
-}
-
-/// The result of a change to several jobs by their ids.
-#[derive(Default)]
-struct ChangedJobs {
-    count: u64,
-    /// The ids that were not changed, because no such job was in the required state.
-    missing: Vec<i64>,
-}
-
-impl ChangedJobs {
-    /// Applies `change` to each job. `change` returns how many jobs it has changed, which is 0 if the job is missing.
-    async fn each<T: Into<u64>>(
-        ids: &[i64],
-        change: impl AsyncFn(i64) -> esker_coord::Result<T>,
-    ) -> esker_coord::Result<Self> {
-        let mut changed = Self::default();
-        for &id in ids {
-            match change(id).await?.into() {
-                0 => changed.missing.push(id),
-                count => changed.count += count,
-            }
-        }
-        Ok(changed)
-    }
-
-    fn missing_ids(&self) -> String {
-        let ids: Vec<String> = self.missing.iter().map(i64::to_string).collect();
-        ids.join(", ")
-    }
-
-    /// Prints the number of changed jobs, and fails if some were missing. The error names `required_state`, the state
-    /// in which a job must be for this change.
-    async fn report(
-        self,
-        store: &Store,
-        queue: &str,
-        verb: &str,
-        required_state: &str,
-        json: bool,
-    ) -> anyhow::Result<()> {
-        report(store, queue, verb, self.count, json).await?;
-        anyhow::ensure!(
-            self.missing.is_empty(),
-            "no {required_state} job {} in `{}`",
-            self.missing_ids(),
-            printable(queue)
-        );
-        Ok(())
-    }
-}
-
 /// Prints each queue with its job counts and its settings.
 async fn list(store: &Store, json: bool) -> anyhow::Result<()> {
     let queues = inspect_without_streams(store).await?.queues;
-    // The controls hold the queues' stored settings, such as a pause or a rate limit.
     let controls = engine(store).controls().await?;
 
     if json {
@@ -384,7 +256,6 @@ async fn list(store: &Store, json: bool) -> anyhow::Result<()> {
         settings_heading,
     ]);
 
-    // Align the column of the settings to the left.
     table::left(&mut rows, [6]);
 
     for queue in queues {

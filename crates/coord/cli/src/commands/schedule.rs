@@ -1,6 +1,4 @@
 //! `esker schedule`: adds and removes schedules, and runs them.
-//!
-//! A *schedule* is stored in the database, and enqueues a job at each time that its interval or cron expression names.
 
 use esker_coord::{SchedulerOptions, Store};
 use esker_coord_runtime::{ScheduleQuery, all_schedules, engine};
@@ -85,7 +83,6 @@ struct AddArgs {
 
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: ScheduleArgs) -> anyhow::Result<Exit> {
-    // Only `add` may create the store. `Announce` says so if it does, because the path may be mistyped.
     let access = match args.command {
         Command::Add(_) => Access::Announce,
         Command::List => Access::Read,
@@ -185,7 +182,6 @@ async fn list(store: &Store, json: bool) -> anyhow::Result<Exit> {
     }
 
     let mut rows = table::new(["schedule", "spec", "queue", "next (UTC)"]);
-    // Align the columns `spec` and `queue` to the left.
     table::left(&mut rows, [1, 2]);
     for schedule in &schedules {
         rows.add_row([

@@ -1,30 +1,22 @@
 //! `esker stream`: publishes, prints and deletes events, and shows and moves the offsets of consumers.
-//!
-//! A *stream* is a log of events, each with an increasing *offset*. A *consumer* is a named reader that saves the
-//! offset of the last event that it has handled. To *trim* a stream is to delete its oldest events.
 
 mod consumers;
 mod delete;
+mod read;
 mod seek;
 
-use std::{
-    io::{self, Write as _},
-    time::Duration,
-};
-
-use esker_coord::{NewEvent, Store, Stream, StreamEvent, inspection::StreamInspection};
-use esker_coord_runtime::{count_missed, engine};
+use esker_coord::{NewEvent, Store, inspection::StreamInspection};
+use esker_coord_runtime::engine;
+use read::{ReadArgs, TailArgs};
 use seek::{Seek, Skip};
-use serde_json::json;
 
 use crate::{
     context::Context,
     exit::Exit,
     output::{self, printable},
-    payloads::{self, Payloads},
-    store::{self, Access, pause_before_retry},
-    table,
-    unknown_name::{self, UnknownName},
+    payloads::Payloads,
+    store::{self, Access},
+    table, unknown_name,
 };
 
 /// Arguments of `stream`.
@@ -126,40 +118,6 @@ struct PublishArgs {
     key: Option<String>,
 }
 
-#[derive(Debug, clap::Args)]
-struct ReadArgs {
-    /// The stream
-    stream: String,
-    /// Start after this offset
-    #[arg(long, value_name = "OFFSET", default_value_t = 0)]
-    after: i64,
-    /// Start after this consumer's saved offset
-    #[arg(long, value_name = "NAME", conflicts_with = "after")]
-    consumer: Option<String>,
-    /// Maximum number of events
-    #[arg(long, value_name = "N", default_value_t = 100)]
-    limit: i64,
-}
-
-#[derive(Debug, clap::Args)]
-struct TailArgs {
-    /// The stream
-    stream: String,
-    /// Start after this offset [default: the latest]
-    #[arg(long, value_name = "OFFSET")]
-    after: Option<i64>,
-    /// Start after this consumer's saved offset
-    #[arg(long, value_name = "NAME", conflicts_with = "after")]
-    consumer: Option<String>,
-}
-
-/// The number of events in one read.
-const PAGE: i64 = 256;
-
-/// The longest time that `tail` waits for a *wake*, the notification of a new event. It then reads anyway, because a
-/// wake may be lost.
-const WAKE_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: StreamArgs) -> anyhow::Result<Exit> {
     // The stream with the relay's settings must not lose events.
@@ -169,7 +127,6 @@ pub(crate) async fn run(context: Context, args: StreamArgs) -> anyhow::Result<Ex
         _ => {}
     }
 
-    // `Announce` creates a missing store, and tells the user so.
     let access = match args.command {
         Command::Publish(_) => Access::Announce,
         Command::List(_) | Command::Read(_) | Command::Tail(_) | Command::Offsets(_) => Access::Read,
@@ -185,7 +142,7 @@ pub(crate) async fn run(context: Context, args: StreamArgs) -> anyhow::Result<Ex
     };
 
     let is_endless = matches!(args.command, Command::Tail(_));
-    // `trim` and `delete` work in *slices*, a series of short transactions, and handle Ctrl-C themselves.
+    // `trim` and `delete` work in slices, and handle Ctrl-C themselves.
     let work = async |store: &Store| match args.command {
         Command::Trim(args) => delete::trim(store, &args, &context).await,
         Command::Delete(args) => delete::stream(store, &args.stream, &context).await,
@@ -208,9 +165,9 @@ async fn execute(store: &Store, command: Command, json: bool) -> anyhow::Result<
             list(&store.inspect_streams(&after, limit).await?, json)?;
         }
         Command::Publish(args) => publish(store, args).await?,
-        Command::Read(args) => print_range(store, &args, json).await?,
+        Command::Read(args) => read::print_range(store, &args, json).await?,
         Command::Tail(args) => tokio::select! {
-            ended = tail(store, args, json) => ended?,
+            ended = read::tail(store, args, json) => ended?,
             () = output::closed() => {}
         },
         Command::Trim(_) | Command::Delete(_) => unreachable!("work in slices handles interrupts itself"),
@@ -244,98 +201,6 @@ async fn publish(store: &Store, args: PublishArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs `read`.
-async fn print_range(store: &Store, args: &ReadArgs, json: bool) -> anyhow::Result<()> {
-    let stream = store.stream(&args.stream)?;
-    let mut after = match &args.consumer {
-        Some(consumer) => saved_offset(store, &stream, consumer).await?,
-        None => args.after,
-    };
-
-    let mut left = args.limit;
-    let mut has_events = false;
-    while left > 0 {
-        let events = read(&stream, after, left.min(PAGE)).await?;
-        let Some(last) = events.last() else { break };
-        has_events = true;
-        after = last.offset;
-        left -= i64::try_from(events.len())?;
-        if !print(&events, json)? {
-            break;
-        }
-    }
-
-    // A mistyped name must not look like an empty stream.
-    if !has_events {
-        find(store, &args.stream).await?;
-    }
-    Ok(())
-}
-
-/// Prints events as they are published, until the output is closed. It waits out failures of the database.
-async fn tail(store: &Store, args: TailArgs, json: bool) -> anyhow::Result<()> {
-    let stream = store.stream(&args.stream)?;
-    // Listens before the first read, so that no event is missed in between.
-    let mut wakes = stream.listen().await?;
-
-    let last = match find(store, &args.stream).await {
-        Ok(found) => found.last,
-        Err(unknown) if unknown.is::<UnknownName>() => {
-            eprintln!("{unknown}\nwaiting for its first event");
-            0
-        }
-        Err(error) => return Err(error),
-    };
-    let mut after = match (args.after, &args.consumer) {
-        (Some(offset), _) => offset,
-        (None, Some(consumer)) => saved_offset(store, &stream, consumer).await?,
-        (None, None) => last,
-    };
-
-    loop {
-        let events = match read(&stream, after, PAGE).await {
-            Ok(events) => events,
-            Err(error) => {
-                pause_before_retry(store, error).await?;
-                continue;
-            }
-        };
-        match events.last() {
-            Some(last) => {
-                after = last.offset;
-                if !print(&events, json)? {
-                    return Ok(());
-                }
-            }
-            None => {
-                wakes.recv_timeout(WAKE_TIMEOUT).await?;
-            }
-        }
-    }
-}
-
-/// Reads a page, and warns of the events that were trimmed before it (CS-10).
-async fn read(stream: &Stream, after: i64, limit: i64) -> esker_coord::Result<Vec<StreamEvent>> {
-    let events = stream.read_since(after, limit).await?;
-
-    // This logs the warning.
-    count_missed(stream, None, after, &events).await?;
-    Ok(events)
-}
-
-/// The saved offset of a consumer. A consumer without one begins with the first event; its name may be mistyped, so the
-/// user is told.
-async fn saved_offset(store: &Store, stream: &Stream, consumer: &str) -> anyhow::Result<i64> {
-    let offset = stream.get_offset(consumer).await?;
-    if offset == 0
-        && let Ok(found) = find(store, stream.name()).await
-        && let Err(unknown) = unknown_name::find("consumer", consumer, found.consumers, |one| &one.name)
-    {
-        eprintln!("{unknown}\nstarting at the first event");
-    }
-    Ok(offset)
-}
-
 /// The state of a stream. The error is [`UnknownName`] if nothing was ever published to it, or if it was deleted.
 async fn find(store: &Store, name: &str) -> anyhow::Result<StreamInspection> {
     // The engine lists streams from this name on, inclusive, whereas `Store::inspect_streams` starts after it.
@@ -348,38 +213,6 @@ async fn find(store: &Store, name: &str) -> anyhow::Result<StreamInspection> {
     Ok(unknown_name::find("stream", name, streams, |stream| {
         &stream.name
     })?)
-}
-
-/// Prints events. Returns `false` when the reader of the output has closed it.
-fn print(events: &[StreamEvent], json: bool) -> io::Result<bool> {
-    let mut text = String::new();
-    for event in events {
-        let line = if json {
-            let fields = json!({
-                "offset": event.offset,
-                "created_at": event.created_at,
-                "key": event.key,
-                "payload": payloads::json(&event.payload),
-            });
-            fields.to_string()
-        } else {
-            format!(
-                "{}\t{}\t{}\t{}",
-                event.offset,
-                table::time(event.created_at),
-                printable(event.key.as_deref().unwrap_or("")),
-                payloads::text(&event.payload),
-            )
-        };
-        text.push_str(&line);
-        text.push('\n');
-    }
-
-    let mut out = io::stdout().lock();
-    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
-        written => written.map(|()| true),
-    }
 }
 
 fn list(streams: &[StreamInspection], json: bool) -> anyhow::Result<()> {

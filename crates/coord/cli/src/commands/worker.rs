@@ -60,7 +60,6 @@ pub(crate) async fn run(context: Context, args: Worker) -> anyhow::Result<Exit> 
 
     use crate::{interrupt::stop_at_hangup, worker_service::WorkerService};
 
-    // `--exec` takes all later arguments, including a `--store` that was meant for Esker.
     crate::hints::warn_of_swallowed_store(&args.exec);
     let stop = context.interrupt.token();
     stop_at_hangup(stop.clone())?;

@@ -1,6 +1,4 @@
 //! The check of the streams' consumers in `esker doctor` (CI-23).
-//!
-//! A *consumer* is a named reader of a stream, which saves the offset of the last event that it has handled.
 
 use esker_coord::inspection::LockInspection;
 use esker_coord_runtime::{ConsumerStatus, FIRST_CONSUMER_VERSION, MAX_LISTED_CONSUMERS};

@@ -1,7 +1,7 @@
 //! Jobs that cannot run again, because the transaction of a lost worker still locks them (CI-28).
 //!
-//! A worker *claims* a job until its visibility timeout, after which another worker may take it. But if the handler has
-//! written the job's row in a transaction that is still open, the row stays locked, and no worker can claim it.
+//! After a claim expires, another worker may take its job. But if the handler has written the job's row in a transaction that is
+//! still open, the row stays locked, and no worker can claim it.
 
 use esker_db_postgres::{Database, Error, is_behind_pooler, tokio_postgres::error::SqlState};
 

@@ -1,25 +1,17 @@
 //! The checks of `doctor` for the PostgreSQL settings that Esker's guarantees and speed depend on (RELAY-78).
 //!
-//! `ServerState::read` collects the facts about a server, and each further method turns some of them into one finding.
+//! [`ServerState`] has the facts about a server, and each of its methods here turns some of them into one finding.
 //! The checks serve both an app's job database and the store of a Nostr relay, which also has tables of events.
 
-use std::{
-    collections::HashMap,
-    time::{Duration, SystemTime},
-};
+mod server_state;
 
-use esker_coord::{Store, postgres::PostgresEngine};
-use esker_coord_runtime::{HeldSnapshot, old_snapshot};
-use esker_db_postgres::{
-    Database, Error, MIGRATE_ADVICE, Options, WakeMode, check_standbys, grant_advice,
-    tokio_postgres::{error::SqlState, types::Type},
-};
+use std::time::Duration;
+
+use esker_db_postgres::{Error, MIGRATE_ADVICE, WakeMode, grant_advice, tokio_postgres::error::SqlState};
 use tokio::time::timeout;
 
-use super::{
-    Check, Finding, Status, clock,
-    locked_jobs::{self, LOCKED_JOBS},
-};
+use self::server_state::ServerState;
+use super::{Check, Finding, Status, clock, locked_jobs::LOCKED_JOBS};
 use crate::table;
 
 const STORE: Check = Check("store");
@@ -34,40 +26,6 @@ const FAIL_OVER: Check = Check("fail-over");
 const CLOCK: Check = Check("database clock");
 const REPLICA: Check = Check("read replica");
 
-/// Returns a row for each setting of this role's sessions: its name, its value, and the server's time. Further rows
-/// of the same form have facts about the server and the schema `$1`.
-///
-/// - `source of NAME`: where a setting that is off was set.
-/// - `current_user`, `role_in_database`: the role, alone and as the target of `ALTER ROLE`.
-/// - `started`: the server's start time, which tells whether two URLs lead to the same server.
-/// - `may_vacuum`: whether the role may vacuum the table `jobs`. The row is missing without that table.
-/// - `sees_sessions`: whether the role sees the activity of other roles.
-/// - `standbys`, `sessions`: the numbers of connected standbys and of open connections.
-/// - `index_bytes`: the size of the indexes of the relay's events.
-/// - `denied_table`: a table on which the role lacks rights, if there is one.
-/// - `connection_limit`: the lower of the role's and the database's limits, if there is one.
-const SETTINGS: &str = "SELECT name, setting, clock_timestamp() FROM (SELECT name, setting FROM pg_settings \
-    UNION ALL SELECT 'source of ' || name, source FROM pg_settings WHERE setting = 'off' \
-    UNION ALL SELECT 'current_user', current_user::text \
-    UNION ALL SELECT 'started', date_part('epoch', pg_postmaster_start_time())::text \
-    UNION ALL SELECT 'role_in_database', format('%I IN DATABASE %I', session_user, current_database()) \
-    UNION ALL SELECT 'may_vacuum', (pg_has_role(c.relowner, 'USAGE') OR pg_has_role(d.datdba, 'USAGE') \
-    OR CASE WHEN current_setting('server_version_num')::int >= 170000 \
-    THEN has_table_privilege(c.oid, 'MAINTAIN') ELSE false END)::text \
-    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, pg_database d \
-    WHERE n.nspname = $1 AND c.relname = 'jobs' AND d.datname = current_database() \
-    UNION ALL SELECT 'sees_sessions', pg_has_role('pg_read_all_stats', 'USAGE')::text \
-    UNION ALL SELECT 'standbys', count(*)::text FROM pg_stat_replication \
-    UNION ALL SELECT 'index_bytes', sum(pg_indexes_size(c.oid))::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
-    WHERE n.nspname = $1 AND c.relname IN ('events', 'event_tags') \
-    UNION ALL SELECT 'denied_table', min(c.relname::text) FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
-    WHERE n.nspname = $1 AND c.relkind = 'r' AND NOT (has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT') \
-    AND (c.relname = 'schema' OR has_table_privilege(c.oid, 'INSERT, UPDATE, DELETE'))) \
-    UNION ALL SELECT 'connection_limit', least(nullif(rolconnlimit, -1), nullif(datconnlimit, -1))::text \
-    FROM pg_roles, pg_database WHERE rolname = session_user AND NOT rolsuper \
-    AND datname = current_database() \
-    UNION ALL SELECT 'sessions', sum(numbackends)::text FROM pg_stat_database) AS found";
-
 const NO_CONNECTION_LEFT: &str = "no connection is free: lower `pool_size` in the URLs of the other \
     processes, or raise the role's `CONNECTION LIMIT` or the server's `max_connections`";
 
@@ -76,25 +34,8 @@ const REPLICA_TIMEOUT: Duration = Duration::from_secs(15);
 
 const GIB: u64 = 1 << 30;
 
-/// A server's settings and state.
-struct ServerState {
-    /// The rows of `SETTINGS`, by name. `NULL` is an empty string.
-    settings: HashMap<String, String>,
-    /// The distance between the server's clock and this machine's.
-    skew: Duration,
-    is_standby: bool,
-    /// Whether notifications of other processes' writes arrive, or the connection must poll.
-    wakes: WakeMode,
-    pool_size: usize,
-    /// An old snapshot that keeps vacuum from removing dead rows, if there is one.
-    old_snapshot: esker_coord::Result<Option<HeldSnapshot>>,
-    /// Set if a trial commit has waited for a synchronous standby in vain.
-    commits_hang: bool,
-    locked_jobs: Finding,
-}
-
-/// Checks a primary and its standbys. `start` is the command that starts the relay, if there is one.
-pub async fn check(url: &str, read_urls: &[String], start: Option<&str>) -> Vec<Finding> {
+/// Checks a primary and its standbys. `start_command` starts the relay, if there is one.
+pub async fn check(url: &str, read_urls: &[String], start_command: Option<&str>) -> Vec<Finding> {
     let primary = ServerState::read(url).await;
 
     // The list may name all servers, so that it stays right after a fail-over. The primary is then no mistake.
@@ -123,7 +64,7 @@ pub async fn check(url: &str, read_urls: &[String], start: Option<&str>) -> Vec<
         Err(error) => {
             let store = match error {
                 Error::NoSchema(schema) => {
-                    let remedy = match start {
+                    let remedy = match start_command {
                         Some(start) if !url.contains("migrate=false") => format!("`{start}` creates it"),
                         _ => MIGRATE_ADVICE.to_owned(),
                     };
@@ -199,74 +140,12 @@ fn replica(
             .remedy("remove the entry"),
         Ok(server) if server.is_off("hot_standby_feedback") => REPLICA
             .warning(format!("{name} may cancel long queries"))
-            .remedy(server.turn_on("hot_standby_feedback")),
+            .remedy(server.advice_to_turn_on("hot_standby_feedback")),
         Ok(_) => REPLICA.ok(format!("{name} is a standby, with `hot_standby_feedback` on")),
     }
 }
 
 impl ServerState {
-    /// Connects to a server and reads its state. It creates and migrates no tables.
-    async fn read(url: &str) -> Result<Self, Error> {
-        let options = Options {
-            create: false,
-            ..Options::default()
-        };
-        let database = Database::open(url, options, &[]).await?;
-
-        let store = Store::new(PostgresEngine::on(database.clone()));
-        let old_snapshot = old_snapshot(&store).await;
-        let commits_hang = matches!(check_standbys(&database).await, Err(Error::NoStandby { .. }));
-        let locked_jobs = locked_jobs::check(&database).await;
-
-        let server = database
-            .read(SETTINGS, &[(&database.schema(), Type::TEXT)])
-            .await
-            .map(|rows| Self {
-                settings: rows
-                    .iter()
-                    .map(|row| (row.get(0), row.get::<_, Option<_>>(1).unwrap_or_default()))
-                    .collect(),
-                skew: clock::skew(rows.last().map_or(SystemTime::UNIX_EPOCH, |row| row.get(2))),
-                is_standby: database.is_standby(),
-                wakes: database.wake_mode(),
-                pool_size: database.options().pool_size,
-                old_snapshot,
-                commits_hang,
-                locked_jobs,
-            });
-
-        database.close().await;
-        server
-    }
-
-    fn text(&self, setting: &str) -> &str {
-        self.settings.get(setting).map_or("", String::as_str)
-    }
-
-    fn number(&self, setting: &str) -> u64 {
-        self.text(setting).parse().unwrap_or(0)
-    }
-
-    fn is_off(&self, setting: &str) -> bool {
-        self.text(setting) == "off"
-    }
-
-    /// Returns the advice for a setting that is off. `ALTER SYSTEM` overrides only the configuration file.
-    fn turn_on(&self, setting: &str) -> String {
-        match self.text(&format!("source of {setting}")) {
-            "client" => format!("remove `{setting}` from `options` in the URL, or from PGOPTIONS"),
-            "command line" => format!("remove `{setting}` from the server's command line, and restart it"),
-            "global" | "database" | "user" | "database user" => format!(
-                "run `ALTER ROLE {} SET {setting} = on`, and restart the processes that use the store",
-                self.text("role_in_database")
-            ),
-            _ => format!(
-                "as a superuser, run `ALTER SYSTEM SET {setting} = on` and then `SELECT pg_reload_conf()`; \
-                 on a managed server, use the provider's settings"
-            ),
-        }
-    }
-
     fn store(&self) -> Finding {
         if self.is_standby || self.text("default_transaction_read_only") == "on" {
             return STORE.problem("the server is a standby, or read-only").remedy(
@@ -304,7 +183,7 @@ impl ServerState {
         match risks.into_iter().find(|(setting, ..)| self.is_off(setting)) {
             Some((setting, status, risk)) => DURABILITY
                 .ends(status, format!("`{setting}` is off, so {risk}"))
-                .remedy(self.turn_on(setting)),
+                .remedy(self.advice_to_turn_on(setting)),
             None => DURABILITY.ok("`fsync`, `synchronous_commit` and `full_page_writes` are on"),
         }
     }
@@ -318,7 +197,7 @@ impl ServerState {
                 .warning(format!(
                     "`{setting}` is off, so tables grow and queries slow down"
                 ))
-                .remedy(self.turn_on(setting)),
+                .remedy(self.advice_to_turn_on(setting)),
             None => VACUUM.ok("it is on"),
         }
     }
@@ -422,7 +301,7 @@ impl ServerState {
     }
 
     fn wakes(&self) -> Finding {
-        match self.wakes {
+        match self.wake_mode {
             WakeMode::Listening => WAKES.ok("they arrive, so processes hear of each other's writes at once"),
             _ => WAKES
                 .warning("none arrive, so processes poll for each other's writes")
@@ -472,7 +351,7 @@ mod tests {
                 .into(),
             skew: Duration::ZERO,
             is_standby: false,
-            wakes: WakeMode::Listening,
+            wake_mode: WakeMode::Listening,
             pool_size: 1,
             old_snapshot: Ok(None),
             commits_hang: false,

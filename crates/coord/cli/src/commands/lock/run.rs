@@ -117,8 +117,8 @@ pub(super) async fn run(context: &Context, store: &Store, args: Run) -> anyhow::
         tokio::select! {
             ended = running.wait() => break ended?,
             lost = lock.lost() => {
-                // `Lock::margin` is the time left before another process could acquire the lock.
-                running.stop(Lock::margin(args.ttl.into()).min(GRACE)).await.context("cannot wait for the command")?;
+                let time_until_takeover = Lock::margin(args.ttl.into());
+                running.stop(time_until_takeover.min(GRACE)).await.context("cannot wait for the command")?;
 
                 let message = format!("the lock `{}` was lost, and the command was stopped", printable(&args.name));
                 return Err(match lost.source() {

@@ -1,7 +1,4 @@
 //! `esker queue jobs` and `dead`: lists of jobs.
-//!
-//! A *pending* job is `scheduled` until its start time, and then `ready`. A job ends as *done*, or as *dead* if it has
-//! failed permanently.
 
 use esker_coord::{Job, JobCounts, JobList, JobQuery, JobState, ListedJob, Phase, Store};
 use esker_coord_runtime::engine;

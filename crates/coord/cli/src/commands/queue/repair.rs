@@ -1,20 +1,14 @@
 //! `esker queue redrive`, `signal` and `send`: the commands with which an operator lets a stuck job continue.
-//!
-//! A *redrive* makes a dead (permanently failed) job pending again. The job keeps its *steps*, the saved results of its
-//! finished work. A *signal* is a named value for which a job's handler waits, and is stored as a step too.
-//!
-//! - `signal` gives a name one value, and is refused if it comes too late, for example after the wait has timed out.
-//! - `send` may be repeated under one name, and the handler receives the values in turn. A dead job keeps them until
-//!   its redrive.
-//!
-//! A job's *unique key* keeps duplicates out of its queue, so a dead job cannot be redriven while another job has the
-//! same key. In all functions, `json` selects JSON output.
 
 use anyhow::Context as _;
 use esker_coord::{DeadPage, Error, Queue, Store};
 use esker_coord_runtime::{parse_signal, redrive_obstacles};
 
-use super::{ChangedJobs, JobAddress, ensure_queue_exists, report};
+use super::{
+    JobAddress,
+    changes::{ChangedJobs, report},
+    ensure_queue_exists,
+};
 use crate::{bulk, context::Context, exit::Exit, output::printable};
 
 #[derive(Debug, clap::Args)]
@@ -97,7 +91,6 @@ pub(super) async fn redrive(
             );
         }
     }
-    // This prints the count, and fails if any id was not that of a dead job.
     changed.report(store, &name, "redriven", "dead", json).await
 }
 
@@ -150,9 +143,21 @@ async fn force_all(queue: &Queue) -> esker_coord::Result<u64> {
     }
 }
 
-/// Runs the command `send` if `repeats` is true, and otherwise `signal`. If the store refuses the value, this looks at
-/// the job to explain why.
-pub(super) async fn signal(store: &Store, args: SignalArgs, repeats: bool, json: bool) -> anyhow::Result<()> {
+#[derive(Clone, Copy)]
+pub(super) enum SignalKind {
+    /// `signal` gives a name one value, and is refused if it comes too late, for example after the wait has timed out.
+    Single,
+    /// `send` may be repeated under one name, and the handler receives the values in turn. A dead job keeps them until its redrive.
+    Repeatable,
+}
+
+/// Runs `signal` or `send`. If the store refuses the value, this looks at the job to explain why.
+pub(super) async fn signal(
+    store: &Store,
+    args: SignalArgs,
+    kind: SignalKind,
+    json: bool,
+) -> anyhow::Result<()> {
     let SignalArgs {
         job: JobAddress { queue: name, id },
         name: step,
@@ -162,10 +167,9 @@ pub(super) async fn signal(store: &Store, args: SignalArgs, repeats: bool, json:
         parse_signal(&value).context("the value must be JSON; a text needs quotes, as in '\"yes\"'")?;
 
     let queue = store.inspected_queue(&name)?;
-    let is_stored = if repeats {
-        queue.send(id, &step, &value).await?
-    } else {
-        queue.signal(id, &step, &value).await?
+    let is_stored = match kind {
+        SignalKind::Single => queue.signal(id, &step, &value).await?,
+        SignalKind::Repeatable => queue.send(id, &step, &value).await?,
     };
 
     // `None` means that the job does not exist.

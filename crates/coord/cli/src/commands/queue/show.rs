@@ -1,9 +1,6 @@
 //! `esker queue show`: one job, its steps, and why it waits (CI-06).
 //!
-//! A *step* is a named value that a job has saved, such as a result, a wait or a group of child jobs. `StepHistory`
-//! groups the attempts of one step. A *replay warning* says that the code did not match the saved steps when the job
-//! resumed. A *redrive* makes a dead job pending again. Text output has a label column of 14 characters, and details
-//! are indented by 16.
+//! Text output has a label column of 14 characters, and details are indented by 16.
 
 use std::collections::BTreeMap;
 

@@ -2,9 +2,8 @@
 //!
 //! This is an ordinary worker, whose handler starts the program and turns its exit code into the job's result.
 //!
-//! The worker *claims* each job, and renews that claim while the program runs. A *stop* is the worker's shutdown at a
-//! signal. To *release* a job is to give it back to its queue without counting the attempt. To
-//! *acknowledge* a job is to record that it is done. The claim's *token* lets the program do that itself, in SQL.
+//! A *stop* is the worker's shutdown at a signal. It lets the programs drain, and then ends them. The claim's token lets a program
+//! acknowledge its job itself, in SQL.
 
 use std::{
     ffi::OsString,
@@ -91,13 +90,20 @@ pub(super) async fn run(context: &Context, args: Work) -> anyhow::Result<Exit> {
     };
     stop_at_hangup(worker.stop.clone())?;
 
-    // The service waits for the store, and serves the metrics and health probes of `--metrics`.
     let service = WorkerService::new(worker.stop.clone());
     let work = async |store: &Store, metrics: &Metrics| {
         service.set_working();
         worker.run(store, metrics, context.json).await
     };
     service.run(context, worker.args.metrics, work).await
+}
+
+/// The reason why a program is ended before it exits.
+#[derive(PartialEq)]
+enum StopCause {
+    Drained,
+    Cancelled,
+    TimedOut,
 }
 
 /// The worker that starts the program of `--exec` for each job.
@@ -127,7 +133,7 @@ impl ExecWorker {
         };
 
         // After a crash, a worker usually runs the interrupted jobs alone, so that they cannot harm others (CJ-21).
-        // A process for each job makes that needless. `inspected_queue` also accepts the name of an outbox's queue.
+        // A process for each job makes that needless.
         let queue = without_isolation(store.inspected_queue(queue)?);
         let handler = async |job: &Attempt| self.handle(job).await;
         let execution = Execution::default().observed_by(Observers {
@@ -192,12 +198,11 @@ impl ExecWorker {
             job.stopping().cancelled().await;
             sleep(Duration::from_secs(self.args.drain)).await;
         };
-        // Resolves when the program must be stopped, and says whether the timeout is the reason.
-        let has_timed_out = async {
+        let must_stop = async {
             tokio::select! {
-                () = stop_and_drain => false,
-                () = job.cancellation().cancelled() => false,
-                () = sleep(limit) => true,
+                () = stop_and_drain => StopCause::Drained,
+                () = job.cancellation().cancelled() => StopCause::Cancelled,
+                () = sleep(limit) => StopCause::TimedOut,
             }
         };
 
@@ -207,14 +212,9 @@ impl ExecWorker {
             grace: Duration::from_secs(self.args.grace),
             ..Exchange::default()
         };
-        // `finish` feeds the payload to the program, and waits for its exit. If `has_timed_out` resolves first, it
-        // sends SIGTERM, and SIGKILL after `grace`.
-        let finished = program.finish(exchange, has_timed_out).await?;
-
+        let finished = program.finish(exchange, must_stop).await?;
         let errors = finished.errors;
-
-        // `finished.stopped` is the result of `has_timed_out`, or `None` if the program exited by itself.
-        if finished.stopped == Some(true) {
+        if finished.stopped == Some(StopCause::TimedOut) {
             let colon = if errors.is_empty() { "" } else { ": " };
             return Err(JobError::retry(format!("timed out{colon}{errors}")));
         }
@@ -223,12 +223,8 @@ impl ExecWorker {
         // failure counts if the program was not stopped and has an exit code, which means that no signal killed it.
         let has_finished =
             self.args.drain > 0 && finished.stopped.is_none() && finished.status.code().is_some();
-        verdict(
-            job,
-            finished.status,
-            &errors,
-            job.stopping().is_cancelled() && !has_finished,
-        )
+        let is_interrupted = job.stopping().is_cancelled() && !has_finished;
+        verdict(job, finished.status, &errors, is_interrupted)
     }
 
     /// Starts the program with the job's id, attempt number and claim token in its environment.
@@ -279,7 +275,6 @@ fn verdict(job: &Attempt, status: ExitStatus, errors: &str, is_interrupted: bool
     match status.code() {
         Some(0) => Ok(()),
         Some(EXIT_FAIL) => Err(JobError::fail(error)),
-        // A *snooze* runs the job again after a delay, without using an attempt.
         Some(EXIT_SNOOZE) => Err(JobError::snooze_for(Duration::from_secs(
             job.options.backoff_base_s.unsigned_abs(),
         ))),

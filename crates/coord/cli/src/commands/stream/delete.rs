@@ -1,7 +1,6 @@
 //! `esker stream trim`, `delete` and `delete-consumer`.
 //!
-//! A *stream* is a log of events with increasing offsets, and a *consumer* is a named reader with a saved offset.
-//! Events are deleted in several transactions, so an interrupt may leave a part of them.
+//! Events are deleted in slices, so an interrupt may leave a part of them.
 
 use esker_coord::{Store, inspection::StreamInspection};
 use esker_coord_runtime::{Trim, prepare_trim};

@@ -1,7 +1,4 @@
 //! `esker stream seek`, `rewind` and `skip`: move a consumer, and tell what it reads again or skips.
-//!
-//! A *consumer* is a named reader of a stream. It saves an *offset*, and continues with the event after it. In a
-//! `StreamInspection`, `first` is the oldest event that was not trimmed (deleted), and `last` is the newest offset.
 
 use esker_coord::{Store, Stream, inspection::StreamInspection};
 use esker_support::time::parse_time;
