@@ -1,7 +1,6 @@
 //! The handler for the dashboard's forms, with which an operator changes queues, jobs, streams and schedules.
 //!
-//! To *retry* a dead (permanently failed) job is what the API calls a *redrive*. A *question* is a confirmation page,
-//! whose URL has the parameter `ask`. A *signal* is a value for a job that waits at a named *step*.
+//! The pages say *retry* for what the API calls a redrive. `questions.rs` has the pages that ask for confirmation.
 
 use axum::{
     body::Bytes,
@@ -16,7 +15,7 @@ use crate::{
     edits::Edits,
     job_actions,
     notice::{NOTICE, Notice},
-    page::{Problem, Query, View, link, queue_name},
+    page::{Problem, Query, View, queue_link, queue_name},
     retry, settings, streams,
 };
 
@@ -140,9 +139,9 @@ fn next_page(page: &Query, action: &str, queue: &str, job: Option<i64>) -> Strin
 
     match job {
         Some(job) if action == "retry_from" || action == "retry" && was_question => {
-            link(queue, &[("job", &job)])
+            queue_link(queue, &[("job", &job)])
         }
-        _ if was_question || is_job_gone => link(queue, &[]),
+        _ if was_question || is_job_gone => queue_link(queue, &[]),
         _ => page.link_without(&[NOTICE, "progress"]),
     }
 }

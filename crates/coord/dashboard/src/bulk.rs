@@ -4,7 +4,7 @@
 //! The request waits for the first few slices. If more follow, it redirects to a page that shows the progress.
 //! Only this process knows that progress.
 //!
-//! These buttons change the dead jobs that their page has counted. They do so in *slices*, each of which is one transaction.
+//! These buttons change the dead jobs that their page has counted.
 
 use std::{
     collections::VecDeque,
@@ -19,7 +19,7 @@ use tokio::{runtime::Handle, sync::watch};
 use crate::{
     actions::Outcome,
     notice::{Notice, random_id},
-    page::{Problem, Query, link, number},
+    page::{Problem, Query, number, queue_link},
     selection::Selection,
 };
 
@@ -88,7 +88,7 @@ pub(crate) async fn start(
     }
     if progress.slices > AWAITED_SLICES {
         let id = remember(receiver);
-        return Ok(Outcome::Continued(link(queue.name(), &[("progress", &id)])));
+        return Ok(Outcome::Continued(queue_link(queue.name(), &[("progress", &id)])));
     }
 
     let notice = match (progress.changed, progress.blocked, already_gone) {

@@ -1,7 +1,6 @@
 //! Bar charts in SVG, and the charts of a queue's activity.
 //!
-//! The argument `minutes` is a list of pairs: how many minutes ago, and the `Activity` of that minute. An `Activity`
-//! counts the runs that were done and that failed, and has the longest time that a job waited for a worker.
+//! The argument `minutes` has the [`Activity`] of each minute, with its age in minutes.
 
 use std::ops::Range;
 

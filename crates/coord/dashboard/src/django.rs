@@ -1,16 +1,15 @@
 //! Tells Django's tasks apart. They share queues, so only a job's payload names its task (WORK-22).
 //!
-//! Esker's Python package writes such a payload as `{"task":"PATH","args":[…],…}`. `SHORT` is the most bytes of a text
-//! in a table.
+//! Esker's Python package writes such a payload as `{"task":"PATH","args":[…],…}`.
 
 use maud::{Markup, html};
 
-use crate::page::{SHORT, excerpt};
+use crate::page::{MAX_CELL_BYTES, excerpt, page_link};
 
 /// A payload in a table. For a task of Django, this is the task's path and its arguments.
 pub(crate) fn payload_summary(payload: &[u8]) -> Markup {
     let shown = split_call(payload).map_or(payload, |(_, arguments)| arguments.as_bytes());
-    html! { (task_link(payload)) code { (excerpt(shown, SHORT)) } }
+    html! { (task_link(payload)) code { (excerpt(shown, MAX_CELL_BYTES)) } }
 }
 
 /// A link that searches for the jobs of the same task. Empty for other payloads.
@@ -19,10 +18,7 @@ pub(crate) fn task_link(payload: &[u8]) -> Markup {
         return html! {};
     };
     // The quotes exclude tasks whose path only contains this one.
-    let query = form_urlencoded::Serializer::new(String::new())
-        .append_pair("search", &format!("\"{task}\""))
-        .finish();
-    html! { div { a href={ "?" (query) } { (task) } } }
+    html! { div { a href=(page_link(&[("search", &format!("\"{task}\""))])) { (task) } } }
 }
 
 /// Splits the payload of a Django task into the task's path and the remaining JSON members, without parsing it. Returns
@@ -30,5 +26,5 @@ pub(crate) fn task_link(payload: &[u8]) -> Markup {
 fn split_call(payload: &[u8]) -> Option<(&str, &str)> {
     let members = payload.strip_prefix(br#"{"task":""#)?.strip_suffix(b"}")?;
     let (task, arguments) = std::str::from_utf8(members).ok()?.split_once("\",")?;
-    (task.len() <= 2 * SHORT && arguments.starts_with(r#""args":["#)).then_some((task, arguments))
+    (task.len() <= 2 * MAX_CELL_BYTES && arguments.starts_with(r#""args":["#)).then_some((task, arguments))
 }

@@ -1,11 +1,4 @@
 //! The dashboard's page of a job.
-//!
-//! A *step* is a named part of a job whose result is saved, so that later attempts skip it. A *replay warning* says
-//! that the code did not match the saved steps when the job resumed. A *dead* job has failed permanently, and a retry,
-//! which the API calls a *redrive*, makes it pending again. A job's `JobList` is its state: done, or in a `Phase`.
-//!
-//! `button_once` takes a label, and then the action that its form posts. `excerpt` shortens a text to a number of bytes,
-//! such as `SHORT` or `LONG`.
 
 use axum::http::StatusCode;
 use esker_coord_runtime::{
@@ -16,7 +9,10 @@ use maud::{Markup, html};
 
 use crate::{
     django,
-    page::{LONG, Problem, SHORT, View, button_once, excerpt, link, queue_name, table, time},
+    page::{
+        MAX_CELL_BYTES, MAX_TEXT_BYTES, Problem, View, button_once, excerpt, queue_link, queue_name, table,
+        time,
+    },
     retry,
     timeline::timeline,
 };
@@ -30,10 +26,9 @@ pub(crate) async fn show(queue: &Queue, id: i64, follows_action: bool) -> Result
         return Ok(ended(Some(queue.name()), id, follows_action));
     }
 
-    // `django::task_link` is empty unless the payload is the call of a Django task.
     let body = html! {
         div.bar {
-            a href=(link(queue.name(), &[])) { "Queue " (queue_name(queue.name())) }
+            a href=(queue_link(queue.name(), &[])) { "Queue " (queue_name(queue.name())) }
             @if let Some(details) = &details {
                 (django::task_link(details.job.payload.as_bytes())) (badge(details.list())) (job_button(details))
             }
@@ -49,7 +44,7 @@ pub(crate) fn ended(queue: Option<&str>, id: i64, follows_action: bool) -> View 
     let body = html! {
         div.bar {
             @match queue {
-                Some(queue) => a href=(link(queue, &[])) { "Queue " (queue_name(queue)) },
+                Some(queue) => a href=(queue_link(queue, &[])) { "Queue " (queue_name(queue)) },
                 None => a href="?" { "To the overview" },
             }
         }
@@ -71,27 +66,25 @@ pub(crate) fn ended(queue: Option<&str>, id: i64, follows_action: bool) -> View 
 async fn stored_job(queue: &Queue, details: &JobDetails) -> Result<Markup, Problem> {
     let job = &details.job;
     let steps = queue.steps(job.id).await?;
-    // The reasons why the job waits include those of its whole queue, such as a pause or a rate limit.
     let reasons = job_reasons(queue, details, &steps, &queue_reasons(queue).await?).await?;
     let replay_warnings: Vec<_> = steps.iter().filter_map(replay_warning).collect();
     let retry_warning = RetryWarning::of_steps(&steps, None);
-    // Group the stored attempts of each step into one history.
     let steps = StepHistory::group(steps);
 
     // A dead job gets a `RetryWarning` if further steps ran after the failed one, and may have undone earlier work.
     Ok(html! {
         @for warning in &replay_warnings {
-            p.notice.warning { strong { "Warning: " } (excerpt(warning.as_bytes(), LONG)) "." }
+            p.notice.warning { strong { "Warning: " } (excerpt(warning.as_bytes(), MAX_TEXT_BYTES)) "." }
         }
         @if job.died_at.is_some() { (retry::notice(retry_warning.as_ref())) }
         @if !reasons.is_empty() { (wait_notice(details, &reasons)) }
         @if let (Some(error), Some(_)) = (&job.last_error, job.died_at) { (fatal_error(error, &steps)) }
 
         @if let Some(progress) = &details.facts.progress {
-            h2 { "Progress" } pre { (excerpt(progress.as_bytes(), LONG)) }
+            h2 { "Progress" } pre { (excerpt(progress.as_bytes(), MAX_TEXT_BYTES)) }
         }
         h2 { "Steps" } (timeline(queue, details, steps).await?)
-        h2 { "Payload" } pre { (excerpt(job.payload.as_bytes(), LONG)) }
+        h2 { "Payload" } pre { (excerpt(job.payload.as_bytes(), MAX_TEXT_BYTES)) }
         h2 { "Details" } div.card { (fields(details)) }
     })
 }
@@ -114,7 +107,7 @@ fn wait_notice(details: &JobDetails, reasons: &[Reason]) -> Markup {
 
 /// The error of a dead job. If a step has caused it, the stack trace is folded to keep the steps in view.
 fn fatal_error(error: &str, steps: &[StepHistory]) -> Markup {
-    let error = excerpt(error.as_bytes(), LONG);
+    let error = excerpt(error.as_bytes(), MAX_TEXT_BYTES);
     let is_from_step = steps.iter().any(StepHistory::is_retried_by_redrive);
     match error.split_once('\n') {
         Some((headline, trace)) if is_from_step => {
@@ -144,10 +137,12 @@ pub(crate) fn job_button(details: &JobDetails) -> Markup {
         JobList::In(Phase::Dead) => html! {
             div.controls {
                 (button_once("Retry", "retry_or_ask", &details.job, details.job.died_at.unwrap_or_default()))
-                a href=(link(queue, &[("job", &id), ("ask", &"delete")])) { "Delete…" }
+                a href=(queue_link(queue, &[("job", &id), ("ask", &"delete")])) { "Delete…" }
             }
         },
-        JobList::In(_) => html! { a href=(link(queue, &[("job", &id), ("ask", &"cancel")])) { "Cancel…" } },
+        JobList::In(_) => {
+            html! { a href=(queue_link(queue, &[("job", &id), ("ask", &"cancel")])) { "Cancel…" } }
+        }
     }
 }
 
@@ -179,7 +174,7 @@ fn fields(details: &JobDetails) -> Markup {
             job.last_error
                 .as_ref()
                 .filter(|_| job.died_at.is_none())
-                .map(|error| excerpt(error.as_bytes(), LONG)),
+                .map(|error| excerpt(error.as_bytes(), MAX_TEXT_BYTES)),
         ),
     ];
 
@@ -188,7 +183,7 @@ fn fields(details: &JobDetails) -> Markup {
             @if let Some(parent) = &facts.parent {
                 dt { "Parent" }
                 dd {
-                    a href=(link(&parent.queue, &[("job", &parent.id)])) {
+                    a href=(queue_link(&parent.queue, &[("job", &parent.id)])) {
                         "Job " (parent.id) " in " (queue_name(&parent.queue))
                     }
                     ", step " (parent.step)
@@ -199,7 +194,7 @@ fn fields(details: &JobDetails) -> Markup {
     }
 }
 
-/// The table of the job's changes of state. A `#` marks the heading of a numeric column.
+/// The table of the job's changes of state.
 fn history(changes: &[JobChange]) -> Markup {
     let rows = html! {
         @for change in changes {
@@ -207,8 +202,8 @@ fn history(changes: &[JobChange]) -> Markup {
                 td { (format!("{:?}", change.state).to_lowercase()) }
                 td.number { (change.attempts) }
                 td { (change.worker.as_deref().unwrap_or_default()) }
-                td.alarm { (excerpt(change.error.as_deref().unwrap_or_default().as_bytes(), 10 * SHORT)) }
-                td { @if let Some(report) = &change.report { code { (excerpt(report.to_string().as_bytes(), 10 * SHORT)) } } }
+                td.alarm { (excerpt(change.error.as_deref().unwrap_or_default().as_bytes(), 10 * MAX_CELL_BYTES)) }
+                td { @if let Some(report) = &change.report { code { (excerpt(report.to_string().as_bytes(), 10 * MAX_CELL_BYTES)) } } }
             }
         }
     };

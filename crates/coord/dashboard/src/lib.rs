@@ -7,6 +7,7 @@ mod django;
 mod edits;
 mod job;
 mod job_actions;
+mod job_table;
 mod metrics;
 mod notice;
 mod old_snapshot;
@@ -31,7 +32,7 @@ use axum::{
     response::{IntoResponse as _, Response},
     routing::get,
 };
-use esker_coord_runtime::{Store, engine};
+use esker_coord_runtime::{Inspection, Store, engine};
 
 pub use metrics::metrics;
 use notice::{NOTICE, Notice};
@@ -120,13 +121,19 @@ async fn show(store: &Store, query: &str) -> Result<View, Problem> {
         (Some(queue), Some(job)) => job::show(&store.inspected_queue(queue)?, job, follows_action).await,
         (Some(queue), None) => queue::show(store, queue, &query).await,
         (None, Some(job)) => search::show_job(store, job, follows_action).await,
-        // `false` skips counting all jobs. The overview makes its own, bounded counts.
+        // The overview makes its own, bounded counts.
         (None, None) => {
-            let found = engine(store).outline(false).await?;
+            let found = outline(store).await?;
             Ok(View::refreshing(
                 "Overview",
                 &overview::body(store, &found).await?,
             ))
         }
     }
+}
+
+/// Reads the queues' names and the locks, without counting jobs.
+async fn outline(store: &Store) -> Result<Inspection, Problem> {
+    let counts_jobs = false;
+    Ok(engine(store).outline(counts_jobs).await?)
 }

@@ -39,10 +39,15 @@ pub struct Metrics(Arc<MetricsState>);
 
 struct MetricsState {
     store: Store,
-    /// The last text of the store's metrics, and when it expires.
-    store_cache: tokio::sync::Mutex<(String, Instant)>,
+    store_cache: tokio::sync::Mutex<CachedText>,
     /// The runs of jobs in this process, by queue.
     runs: Mutex<BTreeMap<String, QueueRuns>>,
+}
+
+/// The last text of the store's metrics.
+struct CachedText {
+    text: String,
+    expires_at: Instant,
 }
 
 /// The outcomes of a queue's jobs in this worker.
@@ -83,7 +88,10 @@ impl Metrics {
     pub fn new(store: Store) -> Self {
         Self(Arc::new(MetricsState {
             store,
-            store_cache: tokio::sync::Mutex::new((String::new(), Instant::now())),
+            store_cache: tokio::sync::Mutex::new(CachedText {
+                text: String::new(),
+                expires_at: Instant::now(),
+            }),
             runs: Mutex::default(),
         }))
     }
@@ -103,14 +111,12 @@ async fn page(State(Metrics(shared)): State<Metrics>) -> Result<impl IntoRespons
     // The lock is held during the counting, so that concurrent requests share one count.
     let mut cached = shared.store_cache.lock().await;
     let began = Instant::now();
-    if began >= cached.1 {
-        *cached = (
-            store_metrics(&shared.store).await?,
-            began + began.elapsed() * CACHE_FACTOR,
-        );
+    if began >= cached.expires_at {
+        cached.text = store_metrics(&shared.store).await?;
+        cached.expires_at = began + began.elapsed() * CACHE_FACTOR;
     }
 
-    let mut text = cached.0.clone();
+    let mut text = cached.text.clone();
     append_runs(
         &shared.runs.lock().unwrap_or_else(PoisonError::into_inner),
         &mut text,
@@ -196,7 +202,6 @@ async fn store_metrics(store: &Store) -> esker_coord_runtime::Result<String> {
     }
 
     append_consumers(&slowest_consumers(store).await?, &mut text);
-    // Reports a transaction that has stayed open for so long that it blocks PostgreSQL's vacuum.
     old_snapshot::append_metric(store, &mut text).await;
     Ok(text)
 }

@@ -1,7 +1,4 @@
 //! The first page: queues, workers, schedules, streams and locks.
-//!
-//! A table heading that begins with `#` marks a column of numbers. A lock's *fence* is its fencing token, which
-//! increases with each new holder. A worker's *slots* are the number of jobs that it can run at once.
 
 use esker_coord_runtime::{BlockedKeys, Inspection, LiveWorker, LockInspection, Store, engine, live_workers};
 use esker_db_api::RESERVED;
@@ -9,7 +6,7 @@ use maud::{Markup, html};
 
 use crate::{
     old_snapshot,
-    page::{Problem, duration, excerpt, link, number, queue_name, search_form, table, time},
+    page::{Problem, duration, excerpt, number, queue_link, queue_name, search_form, table, time},
     queue_table::queue_table,
     schedules, streams,
 };
@@ -46,7 +43,7 @@ fn blocked_keys(queues: &[BlockedKeys]) -> Markup {
     html! {
         @for BlockedKeys { queue, count, job, key } in queues {
             p.notice.problem {
-                "The dead " a href=(link(queue, &[("job", job)])) { "job " (job) } " blocks the serial key " code { (key) }
+                "The dead " a href=(queue_link(queue, &[("job", job)])) { "job " (job) } " blocks the serial key " code { (key) }
                 " of " (queue_name(queue)) " until it is retried or deleted."
                 @if *count > 1 { " In all, " (number(count.unsigned_abs())) " keys of this queue are blocked." }
             }

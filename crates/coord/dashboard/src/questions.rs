@@ -5,7 +5,10 @@ use maud::{Markup, html};
 
 use crate::{
     job,
-    page::{Problem, Query, SHORT, View, action_form, button, excerpt, link, number, question, queue_name},
+    page::{
+        MAX_CELL_BYTES, Problem, Query, View, action_form, button, excerpt, number, question, queue_link,
+        queue_name,
+    },
     retry,
     selection::Selection,
 };
@@ -28,8 +31,8 @@ pub(crate) async fn ask(queue: &Queue, job: Option<i64>, query: &Query) -> Resul
         return retry::ask_about_job(queue, &found, from).await;
     }
 
-    let payload = html! { pre { (excerpt(found.payload.as_bytes(), 10 * SHORT)) } };
-    let back = link(name, &[("job", &id)]);
+    let payload = html! { pre { (excerpt(found.payload.as_bytes(), 10 * MAX_CELL_BYTES)) } };
+    let back = queue_link(name, &[("job", &id)]);
     if query.get("ask") == Some("delete") {
         let delete = button("Delete the job", "delete", name, Some(id));
         return Ok(question(
@@ -40,8 +43,7 @@ pub(crate) async fn ask(queue: &Queue, job: Option<i64>, query: &Query) -> Resul
         ));
     }
 
-    // Offer to cancel the child jobs too if any is live, or is dead and so may have live descendants. A step that has
-    // started children has the counts of the ended ones by outcome, and the number of the live ones.
+    // Offer to cancel the child jobs too if any is live, or is dead and so may have live descendants.
     let has_children = queue
         .steps(id)
         .await?
@@ -76,7 +78,7 @@ async fn ask_about_all(queue: &Queue, is_retry: bool) -> Result<View, Problem> {
         ("Delete all dead jobs?", "Delete them", "delete")
     };
     let form = bulk_button(label, action, name, &selection);
-    Ok(question(title, &what, &form, &link(name, &[])))
+    Ok(question(title, &what, &form, &queue_link(name, &[])))
 }
 
 /// A button for an action on the selected dead jobs.

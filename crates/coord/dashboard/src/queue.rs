@@ -1,30 +1,28 @@
-//! The dashboard's page of a queue, and its results of a search for jobs.
+//! The dashboard's page of a queue.
 //!
-//! A queue's jobs are shown in *lists*, one for each state. A *scan* has the ids at the start of a list. It is *cut*
-//! if the list goes on beyond `MAX_SCANNED` jobs, which bounds the cost of a page.
+//! It shows one [`JobList`] at a time. Each list is read as a [`JobScan`], which bounds the cost of the page.
 
 use axum::http::StatusCode;
 use esker_coord_runtime::{
-    Activity, DeadPage, JobCount, JobDetails, JobList, JobScan, LiveWorker, MAX_SCANNED, Phase, Queue,
-    QueueSettings, Reason, StepHistory, Store, abandoned_job, engine, engine_of, is_failing, job_reasons,
-    live_workers, override_warnings, queue_reasons, recent_error, retried_step, worker_waits,
+    Activity, DeadPage, JobCount, JobList, JobScan, LiveWorker, MAX_SCANNED, Phase, Queue, QueueSettings,
+    Store, abandoned_job, engine_of, is_failing, live_workers, override_warnings, queue_reasons,
+    recent_error, worker_waits,
 };
 use maud::{Markup, html};
 
 use crate::{
-    bulk, chart, django,
-    job::{job_button, reason},
+    bulk, chart,
+    job_table::{PER_PAGE, RowContext, job_row, jobs_table},
+    outline,
     page::{
-        Problem, Query, SHORT, View, button, duration, excerpt, link, number, queue_name, search_form, table,
-        time,
+        MAX_CELL_BYTES, Problem, Query, View, button, duration, excerpt, number, queue_link, queue_name,
+        search_form,
     },
     questions::bulk_button,
     queue_table::{NO_WORKER, lacks_worker},
     selection::Selection,
     settings,
 };
-
-pub(crate) const PER_PAGE: usize = 50;
 
 /// The start of each of a queue's lists, in the order of [`JobList::ALL`].
 async fn scan_all(queue: &Queue) -> Result<Vec<(JobList, JobScan)>, Problem> {
@@ -52,8 +50,7 @@ pub(crate) fn pause_button(queue: &str, settings: QueueSettings) -> Markup {
 /// A page of a queue's jobs in one state, by default the first that has any.
 pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<View, Problem> {
     let queue = store.inspected_queue(name)?;
-    // Only the names are needed, so `false` skips counting the jobs.
-    let queues = engine(store).outline(false).await?.queues;
+    let queues = outline(store).await?.queues;
     if queues.iter().all(|queue| queue.name != name) {
         return Err(Problem(
             StatusCode::NOT_FOUND,
@@ -63,7 +60,7 @@ pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<Vie
 
     let scans = scan_all(&queue).await?;
     let settings = queue.settings().await?;
-    let held_back = queue_reasons(&queue).await?;
+    let reasons = queue_reasons(&queue).await?;
     // The ready jobs are the first list.
     let (_, ready) = &scans[0];
     let (shown, scan) = choose_list(&scans, query.get("state"))?;
@@ -73,7 +70,7 @@ pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<Vie
     let ids = ids_after(&queue, *shown, scan, query.number("after")?.unwrap_or(0)).await?;
     let mut rows = Vec::new();
     for id in ids.iter().take(PER_PAGE) {
-        rows.push(row(&queue, *id, &held_back, false).await?);
+        rows.push(job_row(&queue, *id, &reasons, RowContext::QueuePage).await?);
     }
     let no_rows = match (shown, settings.keep_done_s) {
         (JobList::Done, None) => {
@@ -84,15 +81,14 @@ pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<Vie
 
     let (engine, stored_name) = engine_of(&queue);
     let workers = live_workers(store).await?;
-    // A job that a worker has refused, and that waits for one that can run it.
-    let wait = worker_waits(store, vec![stored_name.clone()]).await?.remove(name);
+    let worker_wait = worker_waits(store, vec![stored_name.clone()]).await?.remove(name);
 
     let activity = engine.activity(stored_name).await?;
     let stall = stall_notice(&queue, &scans, &activity, &workers).await?;
 
     let is_day = query.get("span") == Some("day");
     let charted = if is_day { "day" } else { "hour" };
-    let page = |list: JobList, span: &str| link(name, &[("state", &list.as_str()), ("span", &span)]);
+    let page = |list: JobList, span: &str| queue_link(name, &[("state", &list.as_str()), ("span", &span)]);
     let body = html! {
         div.row {
             div.bar {
@@ -111,7 +107,7 @@ pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<Vie
         @if let Some(id) = query.get("progress") { (bulk::notice(id)) }
         @if lacks_worker(name, settings, ready.count(), &workers) { p.notice.problem { (NO_WORKER) } }
         (stall)
-        @if let Some(wait) = wait {
+        @if let Some(wait) = worker_wait {
             p.notice.problem {
                 "Job " (wait.job) " has waited " (duration(wait.waited_s))
                 " for a worker that can run it: " (wait.reason)
@@ -130,7 +126,7 @@ pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<Vie
             }
             @if is_dead && !ids.is_empty() {
                 (retry_all(&queue, scan).await?)
-                a href=(link(name, &[("ask", &"delete")])) { "Delete all…" }
+                a href=(queue_link(name, &[("ask", &"delete")])) { "Delete all…" }
             }
         }
         (jobs_table(&rows, no_rows))
@@ -151,7 +147,7 @@ async fn stall_notice(
     activity: &[(i64, Activity)],
     workers: &[LiveWorker],
 ) -> Result<Markup, Problem> {
-    let job_link = |id: i64| html! { a href=(link(queue.name(), &[("job", &id)])) { "job " (id) } };
+    let job_link = |id: i64| html! { a href=(queue_link(queue.name(), &[("job", &id)])) { "job " (id) } };
     let has_scheduled_jobs = scans
         .iter()
         .any(|(list, scan)| *list == JobList::In(Phase::Scheduled) && !scan.ids.is_empty());
@@ -163,7 +159,7 @@ async fn stall_notice(
             p.notice.problem {
                 "This queue is failing."
                 @if let Some((id, error)) = recent_error(queue).await? {
-                    " The error of " (job_link(id)) ": " (excerpt(error.as_bytes(), 10 * SHORT))
+                    " The error of " (job_link(id)) ": " (excerpt(error.as_bytes(), 10 * MAX_CELL_BYTES))
                 }
             }
         }
@@ -182,7 +178,7 @@ async fn retry_all(queue: &Queue, dead: &JobScan) -> Result<Markup, Problem> {
             let selection = Selection::new(dead.ids.clone(), first.facts.now);
             bulk_button("Retry all", "retry_or_ask", queue.name(), &selection)
         }
-        None => html! { a href=(link(queue.name(), &[("ask", &"retry")])) { "Retry all…" } },
+        None => html! { a href=(queue_link(queue.name(), &[("ask", &"retry")])) { "Retry all…" } },
     })
 }
 
@@ -213,81 +209,4 @@ async fn ids_after(queue: &Queue, list: JobList, scan: &JobScan, after: i64) -> 
         ..DeadPage::default()
     };
     Ok(queue.dead_jobs(page).await?.iter().map(|job| job.id).collect())
-}
-
-/// The table of jobs, or the sentence `none` if there are no rows. The `#` marks a column of numbers.
-pub(crate) fn jobs_table(rows: &[Markup], none: &str) -> Markup {
-    table(
-        &["Job", "Status", "Payload", "Since", "#Attempts", ""],
-        &html! { @for row in rows { (row) } },
-        none,
-    )
-}
-
-/// The row of a job, which is empty if the job is gone. `held_back` has the reasons why its queue holds back ready
-/// jobs. `names_queue` adds the job's queue and state, for search results.
-pub(crate) async fn row(
-    queue: &Queue,
-    id: i64,
-    held_back: &[Reason],
-    names_queue: bool,
-) -> Result<Markup, Problem> {
-    let (engine, name) = engine_of(queue);
-    let Some(details) = engine.job_details(name, id).await? else {
-        return Ok(html! {});
-    };
-    let JobDetails { job, facts, .. } = &details;
-
-    // A sleeping workflow waits for some of its saved steps. Only such a job needs its steps to say why it waits.
-    let is_asleep = facts.sleeps_on.as_ref().is_some_and(|names| !names.is_empty());
-    let steps = if is_asleep {
-        queue.steps(id).await?
-    } else {
-        Vec::new()
-    };
-    let reasons = job_reasons(queue, &details, &steps, held_back).await?;
-
-    let steps = StepHistory::group(steps);
-    let retried = retried_step(&steps);
-    let error = match retried.and_then(StepHistory::current_failure) {
-        Some(failure) => Some(failure.summary()),
-        None => job.last_error.clone().filter(|_| facts.done_at.is_none()),
-    };
-
-    // The time at which the job has entered its state.
-    let since = facts
-        .done_at
-        .or(job.died_at)
-        .or(job.claimed_at)
-        .unwrap_or(if job.run_at > facts.now {
-            job.created_at
-        } else {
-            job.run_at
-        });
-
-    Ok(html! {
-        tr data-key=(id) {
-            td {
-                a href=(link(queue.name(), &[("job", &id)])) { (id) }
-                @if names_queue { div.small { (queue_name(queue.name())) ", " (details.list().as_str()) } }
-                @for (noun, key) in [("Tenant", &job.tenant), ("Serial key", &job.serial_key), ("Unique key", &job.unique_key)] {
-                    @if let Some(key) = key { div.small { (noun) " " (excerpt(key.as_bytes(), SHORT)) } }
-                }
-            }
-            td.wide {
-                @for why in reasons.iter().take(3) { div { (reason(why)) } }
-                @if let Some(worker) = &job.worker { div.small { "Worker " (worker) } }
-                @if let Some(error) = &error { div.alarm { (excerpt(error.as_bytes(), SHORT)) } }
-            }
-            td { (django::payload_summary(job.payload.as_bytes())) }
-            td.time { (time(since)) }
-            td.number {
-                @match retried {
-                    Some(step) => { (step.failures.len()) div.small { "of a step" } },
-                    None => { (job.attempts) "/" (job.options.max_attempts) },
-                }
-            }
-            td.time { (job_button(&details)) }
-        }
-    })
 }

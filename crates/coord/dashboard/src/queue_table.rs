@@ -10,7 +10,10 @@ use maud::{Markup, html};
 
 use crate::{
     chart::{SPARKLINE_MINUTES, sparkline},
-    page::{Problem, SHORT, View, duration, excerpt, link, number, page_link, queue_name, table},
+    outline,
+    page::{
+        MAX_CELL_BYTES, Problem, View, duration, excerpt, number, page_link, queue_link, queue_name, table,
+    },
     queue::{count, pause_button},
 };
 
@@ -23,7 +26,6 @@ const PAGE: usize = 100;
 /// The most queues whose claims the overview reads, and the most whose errors it reads. That keeps its cost fixed.
 const EXAMINED_QUEUES: usize = 5;
 
-/// The headings of the columns. A leading `#` marks a column of numbers.
 const HEADINGS: [&str; 9] = [
     "Queue",
     "Last hour",
@@ -84,7 +86,7 @@ pub(crate) fn lacks_worker(
 
 /// A page of the queues, from a name on.
 pub(crate) async fn list(store: &Store, first: &str) -> Result<View, Problem> {
-    let mut queues = engine(store).outline(false).await?.queues;
+    let mut queues = outline(store).await?.queues;
     queues.retain(|queue| queue.name.as_str() >= first);
     let (shown, later) = queues.split_at(PAGE.min(queues.len()));
 
@@ -111,7 +113,6 @@ pub(crate) async fn queue_table(
         .map(|queue| Name::trusted(queue.name.as_str()))
         .collect();
     let counts = engine(store).count_jobs(names.clone()).await?;
-    // `waits` has an entry for each queue with a job that a worker has refused.
     let waits = worker_waits(store, names.clone()).await?;
     let mut activity = engine(store).recent_activity(names, SPARKLINE_MINUTES).await?;
 
@@ -187,7 +188,7 @@ async fn examine(
 struct QueueSummary<'a> {
     name: &'a str,
     settings: QueueSettings,
-    /// The size of each list. A count that `is_cut` stopped at a limit, and may be too low.
+    /// The size of each list.
     counts: Vec<(JobList, JobCount)>,
     has_refused_jobs: bool,
     has_abandoned_job: bool,
@@ -237,11 +238,11 @@ impl QueueSummary<'_> {
         html! {
             tr data-key=(self.name) {
                 td.queue-name {
-                    a href=(link(self.name, &[])) { (queue_name(self.name)) }
+                    a href=(queue_link(self.name, &[])) { (queue_name(self.name)) }
                     @for concern in concerns { " " (concern.badge()) }
                     div.small { (other_settings) }
                     @if let Some((job, error)) = &self.error {
-                        div.small.alarm { a href=(link(self.name, &[("job", job)])) { (excerpt(error.as_bytes(), SHORT)) } }
+                        div.small.alarm { a href=(queue_link(self.name, &[("job", job)])) { (excerpt(error.as_bytes(), MAX_CELL_BYTES)) } }
                     }
                 }
                 td.queue-chart { (sparkline(&self.activity)) }
@@ -258,7 +259,7 @@ impl QueueSummary<'_> {
         html! {
             td.number.zero[is_zero].alarm[is_alarming] data-label=(list.as_str()) {
                 @if list != JobList::Done || !is_zero || self.settings.keep_done_s.is_some() {
-                    a href=(link(self.name, &[("state", &list.as_str())])) { (count(found)) }
+                    a href=(queue_link(self.name, &[("state", &list.as_str())])) { (count(found)) }
                 }
             }
         }

@@ -1,13 +1,12 @@
-//! The confirmation pages, called *questions*, before a retry of dead jobs that may do harm (CI-16).
+//! The questions before a retry of dead jobs that may do harm (CI-16).
 //!
-//! A job is *dead* once it has failed permanently. A workflow saves the result of each step, and a retry repeats only the
-//! step that has failed. That is risky if other steps ran after the failure, such as a refund. A `RetryWarning`
-//! describes those steps.
+//! A retry of a workflow repeats only the step that has failed. That is risky if other steps ran after the failure, such as a refund.
+//! A [`RetryWarning`] describes those steps.
 
 use esker_coord_runtime::{Job, Queue, RetryWarning};
 use maud::{Markup, html};
 
-use crate::page::{Problem, SHORT, View, action_form, excerpt, link, question};
+use crate::page::{MAX_CELL_BYTES, Problem, View, action_form, excerpt, question, queue_link};
 
 const ADVICE: &str = "A retry does not undo later steps. If one of them has reversed an earlier step, as a \
     refund reverses a payment, retry from that earlier step or leave the job dead.";
@@ -15,7 +14,7 @@ const ADVICE: &str = "A retry does not undo later steps. If one of them has reve
 /// Returns the link to the question, if the retry of this job needs one.
 pub(crate) async fn question_link(queue: &Queue, id: i64) -> Result<Option<String>, Problem> {
     let warning = RetryWarning::of_job(queue, id, None).await?;
-    Ok(warning.map(|_| link(queue.name(), &[("job", &id), ("ask", &"retry")])))
+    Ok(warning.map(|_| queue_link(queue.name(), &[("job", &id), ("ask", &"retry")])))
 }
 
 /// Shows a warning with advice, or nothing if there is no warning.
@@ -33,7 +32,7 @@ pub(crate) async fn ask_about_job(queue: &Queue, job: &Job, from: Option<&str>) 
     let warning = RetryWarning::of_job(queue, id, from).await?;
     let explanation = html! {
         (notice(warning.as_ref()))
-        pre { (excerpt(job.payload.as_bytes(), 10 * SHORT)) }
+        pre { (excerpt(job.payload.as_bytes(), 10 * MAX_CELL_BYTES)) }
         p {
             @if from.is_some() {
                 "The job does this step again, and all that came after it. "
@@ -62,6 +61,6 @@ pub(crate) async fn ask_about_job(queue: &Queue, job: &Job, from: Option<&str>) 
         &title,
         &explanation,
         &form,
-        &link(queue.name(), &[("job", &id)]),
+        &queue_link(queue.name(), &[("job", &id)]),
     ))
 }

@@ -1,16 +1,19 @@
 //! The schedules. The list has pages, because an app may have a schedule for each user (CI-22).
 
-use esker_coord_runtime::{Inspection, ScheduleQuery, Store, engine};
+use esker_coord_runtime::{Inspection, ScheduleQuery, Store};
 use maud::{Markup, html};
 
-use crate::page::{Problem, View, button, page_link, queue_name, table, time};
+use crate::{
+    outline,
+    page::{Problem, View, button, page_link, queue_name, table, time},
+};
 
 /// The schedules on one page.
 const PAGE: i64 = 50;
 
 /// A page of the schedules whose names begin with `prefix`, and follow `after`.
 pub(crate) async fn list(store: &Store, prefix: &str, after: &str) -> Result<View, Problem> {
-    let found = engine(store).outline(false).await?;
+    let found = outline(store).await?;
     Ok(View::new(
         "Schedules",
         schedule_table(store, &found, prefix, after).await?,

@@ -5,17 +5,14 @@ use maud::{Markup, html};
 
 use crate::{
     job,
-    page::{Problem, Query, View, number, search_form},
-    queue::{PER_PAGE, jobs_table, row},
+    job_table::{PER_PAGE, RowContext, job_row, jobs_table},
+    page::{Problem, Query, View, number, page_link, search_form},
 };
 
 /// The results for a text. The query's `by` and `after` select a later page of a tenant's or key's jobs, and `all` makes the
 /// search for the text cover all jobs.
 pub(crate) async fn show(store: &Store, text: &str, query: &Query) -> Result<View, Problem> {
-    let link = |fields: &[(&str, &str)]| {
-        let mut link = form_urlencoded::Serializer::for_suffix("?".to_owned(), 1);
-        link.append_pair("search", text).extend_pairs(fields).finish()
-    };
+    let link = |fields: &[(&str, &str)]| page_link(&[&[("search", text)], fields].concat());
     let only = query.get("by");
 
     let mut sections = Vec::new();
@@ -69,7 +66,8 @@ pub(crate) async fn show(store: &Store, text: &str, query: &Query) -> Result<Vie
 
 /// The page of a job, whichever queue has it.
 pub(crate) async fn show_job(store: &Store, id: i64, follows_action: bool) -> Result<View, Problem> {
-    let found = engine(store).search_jobs(id.to_string(), false).await?;
+    let is_thorough = false;
+    let found = engine(store).search_jobs(id.to_string(), is_thorough).await?;
     match found.jobs.first().filter(|(_, first)| *first == id) {
         Some((queue, _)) => job::show(&store.inspected_queue(queue)?, id, follows_action).await,
         None => Ok(job::ended(None, id, follows_action)),
@@ -80,7 +78,15 @@ async fn rows(store: &Store, jobs: Vec<(String, i64)>) -> Result<Vec<Markup>, Pr
     let mut rows = Vec::new();
     for (name, id) in jobs {
         let queue = store.inspected_queue(&name)?;
-        rows.push(row(&queue, id, &queue_reasons(&queue).await?, true).await?);
+        rows.push(
+            job_row(
+                &queue,
+                id,
+                &queue_reasons(&queue).await?,
+                RowContext::SearchResults,
+            )
+            .await?,
+        );
     }
     Ok(rows)
 }

@@ -7,12 +7,12 @@ use maud::{Markup, html};
 
 use crate::page::{Problem, Query};
 
-/// The most runs in a form, which keeps it within the size that a server accepts.
-const MAX_RUNS: usize = 50_000;
+/// The most ranges in a form, which keeps it within the size that a server accepts.
+const MAX_RANGES: usize = 50_000;
 
 pub(crate) struct Selection {
-    /// The runs of consecutive ids, in ascending order.
-    runs: Vec<RangeInclusive<i64>>,
+    /// The ranges of consecutive ids, in ascending order.
+    ranges: Vec<RangeInclusive<i64>>,
     /// The store's time when the jobs were counted.
     counted_at: i64,
 }
@@ -22,33 +22,38 @@ impl Selection {
     pub(crate) fn new(mut ids: Vec<i64>, counted_at: i64) -> Self {
         ids.sort_unstable();
         ids.dedup();
-        let runs = ids.chunk_by(|id, next| id + 1 == *next).take(MAX_RUNS);
+        let ranges = ids.chunk_by(|id, next| id + 1 == *next).take(MAX_RANGES);
         Self {
-            runs: runs.map(|run| run[0]..=run[run.len() - 1]).collect(),
+            ranges: ranges.map(|range| range[0]..=range[range.len() - 1]).collect(),
             counted_at,
         }
     }
 
     pub(crate) fn len(&self) -> u64 {
-        self.runs
+        self.ranges
             .iter()
-            .map(|run| run.end().abs_diff(*run.start()) + 1)
+            .map(|range| range.end().abs_diff(*range.start()) + 1)
             .sum()
     }
 
     pub(crate) fn contains(&self, id: i64) -> bool {
-        let index = self.runs.partition_point(|run| *run.end() < id);
-        self.runs.get(index).is_some_and(|run| run.contains(&id))
+        let index = self.ranges.partition_point(|range| *range.end() < id);
+        self.ranges.get(index).is_some_and(|range| range.contains(&id))
     }
 
-    /// The hidden fields of a form. Each run is written as its distance from the previous run's end, and then the
+    /// The hidden fields of a form. Each range is written as its distance from the previous range's end, and then the
     /// distance to its own end.
     pub(crate) fn fields(&self) -> Markup {
         let mut text = String::new();
         let mut previous = 0;
-        for run in &self.runs {
-            let _ = write!(text, "{}_{}.", run.start() - previous, run.end() - run.start());
-            previous = *run.end();
+        for range in &self.ranges {
+            let _ = write!(
+                text,
+                "{}_{}.",
+                range.start() - previous,
+                range.end() - range.start()
+            );
+            previous = *range.end();
         }
         html! {
             input type="hidden" name="jobs" value=(text);
@@ -63,22 +68,22 @@ impl Selection {
         };
 
         let mut previous: i64 = 0;
-        let parse = |run: &str| {
-            let (gap, length) = run.split_once('_')?;
+        let parse = |range: &str| {
+            let (gap, length) = range.split_once('_')?;
             let start = previous.checked_add_unsigned(gap.parse().ok().filter(|gap| *gap > 0)?)?;
             previous = start.checked_add_unsigned(length.parse().ok()?)?;
             Some(start..=previous)
         };
-        let runs: Option<_> = text.split_terminator('.').map(parse).collect();
-        let runs = runs.ok_or_else(|| Problem::bad("The form's list of jobs is invalid."))?;
-        Ok(Some(Self { runs, counted_at }))
+        let ranges: Option<_> = text.split_terminator('.').map(parse).collect();
+        let ranges = ranges.ok_or_else(|| Problem::bad("The form's list of jobs is invalid."))?;
+        Ok(Some(Self { ranges, counted_at }))
     }
 
     /// True if somebody has retried these jobs since, and some have died again. A retry begins with the oldest jobs, so
     /// this reads only the first page.
     pub(crate) async fn has_died_again(&self, queue: &Queue) -> Result<bool, Problem> {
         let page = DeadPage {
-            after: self.runs.first().map_or(0, |run| run.start() - 1),
+            after: self.ranges.first().map_or(0, |range| range.start() - 1),
             ..DeadPage::default()
         };
         let jobs = queue.dead_jobs(page).await?;

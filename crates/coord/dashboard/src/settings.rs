@@ -11,7 +11,7 @@ use crate::{
     actions::Outcome,
     edits::Edits,
     notice::Notice,
-    page::{Problem, View, link, queue_name},
+    page::{Problem, View, queue_link, queue_name},
 };
 
 /// Renders the form with the current settings. It posts the action `configure`, which [`save`] handles.
@@ -70,7 +70,7 @@ pub(crate) async fn save(queue: &Queue, edits: &Edits, next: String) -> Result<O
             let body = html! {
                 p.notice.problem role="alert" { "Nothing was changed: " (reason) "." }
                 div.card { (fields(queue.name(), edits)) }
-                a href=(link(queue.name(), &[])) { "Back" }
+                a href=(queue_link(queue.name(), &[])) { "Back" }
             };
             let view = View::new(format!("Settings of {name}"), body);
             return Ok(Outcome::Refused(view.with_status(StatusCode::BAD_REQUEST)));
@@ -105,7 +105,8 @@ fn read(edits: &Edits, current: QueueSettings) -> Result<SettingsChange, String>
     }
 
     // The rate is one setting with two fields. The one that was not edited keeps its current value.
-    let (jobs, period) = (edits.edited("rate"), edits.edited("period"));
+    let jobs = edits.edited("rate");
+    let period = edits.edited("period");
     if jobs.or(period).is_some() {
         let jobs = jobs.map_or(Ok(current.rate.map(|rate| rate.jobs)), count)?;
         let current_period = current

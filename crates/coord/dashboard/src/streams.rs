@@ -1,9 +1,6 @@
 //! Streams and their consumers. Each list has pages, because an app may have a stream for each user (CI-22).
 //!
-//! An *offset* is an event's position in its stream. A consumer saves the offset of the last event that it has
-//! processed. An operator can *skip* an event on which a consumer keeps failing.
-//!
-//! In the headings that `table` takes, a leading `#` marks a column of numbers.
+//! An operator can skip an event on which a consumer keeps failing.
 
 use axum::http::StatusCode;
 use esker_coord_runtime::{
@@ -15,7 +12,10 @@ use maud::{Markup, html};
 use crate::{
     actions::Outcome,
     notice::Notice,
-    page::{LONG, Problem, Query, SHORT, View, action_form, duration, excerpt, number, page_link, table},
+    page::{
+        MAX_CELL_BYTES, MAX_TEXT_BYTES, Problem, Query, View, action_form, duration, excerpt, number,
+        page_link, table,
+    },
 };
 
 /// The streams or consumers on one page.
@@ -82,7 +82,7 @@ fn stream_rows(stream: &StreamInspection) -> Markup {
         @for consumer in stream.consumers.iter().take(CONSUMERS_PER_STREAM) {
             tr {
                 (offsets)
-                td { (excerpt(consumer.name.as_bytes(), SHORT)) }
+                td { (excerpt(consumer.name.as_bytes(), MAX_CELL_BYTES)) }
                 td.number { (consumer.offset) }
                 td.number { (consumer.lag) (trimmed(stream.missed(consumer))) }
             }
@@ -123,7 +123,7 @@ pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<Vie
         @for consumer in &consumers {
             tr {
                 td {
-                    (excerpt(consumer.name.as_bytes(), SHORT))
+                    (excerpt(consumer.name.as_bytes(), MAX_CELL_BYTES))
                     @if consumer.version != FIRST_CONSUMER_VERSION { ", version " (consumer.version) }
                     @if consumer.is_paused { span.alarm { " (paused)" } }
                 }
@@ -207,7 +207,7 @@ async fn ask_to_skip(store: &Store, stream: &Name, consumer: &str, offset: i64) 
 
     let what = html! {
         p { "The consumer " strong { (consumer) } " will continue without this event. The event stays in the stream, so a rewind meets it again." }
-        (event_text(&event, LONG))
+        (event_text(&event, MAX_TEXT_BYTES))
     };
     let buttons = skip_form(stream.as_str(), consumer, offset, "Skip the event");
     let back = page_link(&[("stream", stream.as_str())]);
@@ -250,7 +250,7 @@ async fn read_event(store: &Store, stream: &Name, offset: i64) -> Result<Option<
 
 fn event_text(event: &StreamEvent, max_bytes: usize) -> Markup {
     html! {
-        p { "The event" @if let Some(key) = &event.key { ", with the key " code { (excerpt(key.as_bytes(), SHORT)) } } ":" }
+        p { "The event" @if let Some(key) = &event.key { ", with the key " code { (excerpt(key.as_bytes(), MAX_CELL_BYTES)) } } ":" }
         pre { (excerpt(event.payload.as_bytes(), max_bytes)) }
     }
 }

@@ -1,19 +1,15 @@
 //! The steps of a job in the order in which they began, with its children and with what an operator can do.
 //!
-//! A *step* is a named part of a job whose result is saved, so that later attempts skip it. It can also be a wait: for
-//! a time, for a *signal* (a value sent from outside), or for its *children* (jobs that it has spawned). To *join*
-//! children is to wait until all have ended. A step is *open* until it has a value.
-//!
-//! A step can have several attempts of its own. A `StepHistory` has the failed ones, and the step's `outcome` (its
-//! result or its wait) unless all have failed. A step is *exhausted* if it has no attempts left. A job is *dead* once
-//! it has failed permanently, and a *redrive* is an operator's retry of a dead job.
+//! Each entry is a [`StepHistory`]. A step is *open* until it has a value.
 
 use esker_coord_runtime::{
     AttemptFailure, ChangedTo, Child, JobDetails, Name, Queue, Step, StepHistory, Timer, engine_of,
 };
 use maud::{Markup, html};
 
-use crate::page::{Problem, SHORT, action_form, duration, excerpt, link, number, queue_name, time};
+use crate::page::{
+    MAX_CELL_BYTES, Problem, action_form, duration, excerpt, number, queue_link, queue_name, time,
+};
 
 /// The newest steps that are shown.
 const SHOWN_STEPS: usize = 200;
@@ -71,7 +67,6 @@ fn failed_entry(details: &JobDetails, history: &StepHistory) -> Markup {
     let is_retrying = details.is_live() && !history.is_exhausted();
     let is_dead = details.job.died_at.is_some();
     html! {
-        // In maud, `.bad[condition]` sets the CSS class `bad` if the condition holds.
         li.bad[!is_retrying].warn[is_retrying] data-key=(history.name) {
             div.row {
                 div.grow {
@@ -111,7 +106,7 @@ fn failed_attempts(failures: &[AttemptFailure]) -> Markup {
 
 /// Renders an attempt's error, which unfolds to its stack trace if it has one.
 fn attempt_error(failure: &AttemptFailure) -> Markup {
-    let summary = excerpt(failure.summary().as_bytes(), 10 * SHORT);
+    let summary = excerpt(failure.summary().as_bytes(), 10 * MAX_CELL_BYTES);
     let stack = &failure.error.stack;
     html! {
         @if stack.is_empty() { (summary) } @else {
@@ -123,7 +118,7 @@ fn attempt_error(failure: &AttemptFailure) -> Markup {
 /// The link that retries a job from this step. Only a dead job has it.
 fn retry_link(details: &JobDetails, history: &StepHistory) -> Markup {
     let job = &details.job;
-    let question = link(
+    let question = queue_link(
         job.queue.as_str(),
         &[("job", &job.id), ("ask", &"retry"), ("step", &history.name)],
     );
@@ -137,7 +132,6 @@ fn entry(details: &JobDetails, history: &StepHistory, step: &Step, children: &Ma
     let now = details.facts.now;
     let is_dead = job.died_at.is_some();
     let is_open = step.value.is_none();
-    // A step is unreadable if the job has died because it could not decode the step's value.
     let has_failed = step.is_unreadable || step.children.is_some_and(|(ended, _)| ended.dead > 0);
 
     // An open step is abandoned if the job no longer waits for it, for example because another of several concurrent
@@ -184,7 +178,7 @@ fn entry(details: &JobDetails, history: &StepHistory, step: &Step, children: &Ma
             }
             (failed_attempts(&history.failures))
             @if let Some(value) = step.value.as_ref().filter(|value| step.children.is_none() && !value.as_bytes().is_empty()) {
-                code { (excerpt(value.as_bytes(), 10 * SHORT)) }
+                code { (excerpt(value.as_bytes(), 10 * MAX_CELL_BYTES)) }
             }
             (children)
             @if is_dead && step.has_revived_children() {
@@ -197,15 +191,20 @@ fn entry(details: &JobDetails, history: &StepHistory, step: &Step, children: &Ma
 
 /// Renders some children of a step: first the dead ones, then the live ones, and then the rest.
 async fn children(queue: &Queue, job: i64, step: &Step) -> Result<Markup, Problem> {
-    // `ended` counts the children that have ended, by their outcome, and `live` counts the others.
     let Some((ended, live)) = step.children else {
         return Ok(html! {});
     };
 
     let (engine, name) = engine_of(queue);
-    // The `0` is the id after which the list begins.
+    let after_id = 0;
     let mut children = engine
-        .children(name, job, Name::trusted(step.name.as_str()), 0, READ_CHILDREN)
+        .children(
+            name,
+            job,
+            Name::trusted(step.name.as_str()),
+            after_id,
+            READ_CHILDREN,
+        )
         .await?;
 
     // `false` sorts first, so the dead children lead, followed by those that have not ended.
@@ -216,11 +215,11 @@ async fn children(queue: &Queue, job: i64, step: &Step) -> Result<Markup, Proble
     let item = |child: &Child| {
         html! {
             @match &child.queue {
-                Some(queue) => a href=(link(queue, &[("job", &child.id)])) { "Job " (child.id) " in " (queue_name(queue)) },
+                Some(queue) => a href=(queue_link(queue, &[("job", &child.id)])) { "Job " (child.id) " in " (queue_name(queue)) },
                 None => { "Job " (child.id) },
             }
             " " span.small.alarm[child.ended == Some(ChangedTo::Dead)] { (child.state()) }
-            @if let Some(result) = &child.result { " " code { (excerpt(result.as_bytes(), SHORT)) } }
+            @if let Some(result) = &child.result { " " code { (excerpt(result.as_bytes(), MAX_CELL_BYTES)) } }
         }
     };
     Ok(html! {

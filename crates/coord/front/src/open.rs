@@ -113,11 +113,11 @@ async fn sqlite(
     url_options: String,
     settings: esker_coord_sqlite::Settings,
 ) -> Result<Store> {
-    let (answer, opened) = tokio::sync::oneshot::channel();
+    let (sender, opened) = tokio::sync::oneshot::channel();
     // Opening blocks: it waits for the disk, and for other processes that open the same file.
     std::thread::spawn(move || {
         // Sending fails only if the caller has dropped the future.
-        let _ = answer.send(esker_coord_sqlite::SqliteEngine::open_url(
+        let _ = sender.send(esker_coord_sqlite::SqliteEngine::open_url(
             &path,
             &url_options,
             settings,
