@@ -75,7 +75,7 @@ impl CheckedJob {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct JobExtras {
-    /// The customer whose jobs share a concurrency limit in the queue (CQ-16).
+    /// The customer whose jobs share a concurrency limit across queues (CQ-16).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,
     /// The most jobs of the tenant that may run together with this one, which counts too.

@@ -134,7 +134,7 @@ impl NewJob {
         self
     }
 
-    /// Allows at most `limit` jobs with this key to run concurrently in the queue, in order of start time.
+    /// Allows at most `limit` jobs with this key to run concurrently across all queues, in order of start time.
     ///
     /// A failed job keeps its place until it is done or dead. Jobs that use the same key with a different limit are
     /// counted separately. To share a queue among customers, use [`tenant`](Self::tenant).
@@ -145,7 +145,7 @@ impl NewJob {
         self
     }
 
-    /// Runs the job only while at most `limit` jobs of this tenant run in the queue, itself included (CQ-16). A tenant's jobs start
+    /// Runs the job only while at most `limit` jobs of this tenant run across all queues, itself included (CQ-16). A tenant's jobs start
     /// in order of start time, and in a [fair](crate::SettingsChange::fair) queue the tenants take turns.
     ///
     /// A job that sleeps, waits or backs off holds no place. To change a tenant's limit, give its new jobs another one. A job can
