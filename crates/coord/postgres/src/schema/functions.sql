@@ -391,16 +391,18 @@ SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cach
 AS $$
 DECLARE
     now_s bigint := {schema}.clock(given_now);
-    -- Bounds on the index, so that one plan serves all cases.
-    lowest bigint := coalesce(job, among[1], -9223372036854775807 - 1);
-    highest bigint := coalesce(job, among[cardinality(among)], 9223372036854775807);
     keys text[];
     ids bigint[];
 BEGIN
+    IF job IS NOT NULL THEN
+        among := ARRAY[job];
+    ELSIF among IS NULL THEN
+        among := ARRAY(SELECT s.id FROM {schema}.scan_jobs(now_s, queue_name, 'dead', NULL) s);
+    END IF;
     -- A job that dies after this statement stays dead, because its key is not locked.
     SELECT coalesce(array_agg(d.id), '{}'), array_agg(d.unique_key) FILTER (WHERE d.unique_key IS NOT NULL)
         INTO among, keys FROM {schema}.dead_jobs d
-        WHERE d.queue = queue_name AND d.id BETWEEN lowest AND highest AND (among IS NULL OR d.id = ANY (among))
+        WHERE d.id = ANY (among) AND (d.queue = queue_name) IS TRUE
             AND (is_forced OR NOT EXISTS (SELECT FROM {schema}.job_steps s WHERE s.job_id = d.id AND s.name = '(compensated)' OFFSET 0));
     PERFORM {schema}.lock_queue_keys(queue_name, keys);
     PERFORM {schema}.free_key(now_s, queue_name, key) FROM unnest(keys) key;

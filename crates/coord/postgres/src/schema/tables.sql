@@ -409,6 +409,7 @@ CREATE TABLE {schema}.job_steps (
     autovacuum_vacuum_scale_factor = 0.01, autovacuum_vacuum_threshold = 1000,
     vacuum_truncate = off, toast.vacuum_truncate = off
 );
+CREATE INDEX job_steps_signals ON {schema}.job_steps (job_id, signal_order) WHERE signal_order IS NOT NULL;
 
 CREATE TABLE {schema}.job_children (
     child_id bigint PRIMARY KEY,

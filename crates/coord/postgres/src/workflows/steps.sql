@@ -87,7 +87,8 @@ BEGIN
         WHERE s.job_id = job AND s.name = step_name AND s.is_unreadable;
     IF NOT FOUND AND NOT is_correction THEN
         INSERT INTO {schema}.job_steps AS s (job_id, name, created_at, answered_at, value, signal_order)
-            SELECT job, step_name, now_s, now_s, signal, coalesce(max(o.signal_order), 0) + 1 FROM {schema}.job_steps o WHERE o.job_id = job
+            SELECT job, step_name, now_s, now_s, signal, coalesce((SELECT o.signal_order FROM {schema}.job_steps o
+                WHERE o.job_id = job AND o.signal_order IS NOT NULL ORDER BY o.signal_order DESC LIMIT 1), 0) + 1
             ON CONFLICT (job_id, name) DO UPDATE SET value = signal, answered_at = now_s, signal_order = excluded.signal_order
                 WHERE s.value IS NULL AND NOT s.has_children AND (s.deadline IS NULL OR s.deadline > now_s);
     END IF;

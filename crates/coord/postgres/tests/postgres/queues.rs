@@ -572,3 +572,37 @@ async fn cx_16_a_purge_in_slices_leaves_no_steps_behind() {
         0
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn ci_02_a_redrive_reads_no_dead_jobs_of_other_queues() {
+    let database = Database::with_tables();
+    let mut client = database.client().await;
+    let dead = "INSERT INTO esker.dead_jobs (id, queue, priority, run_at, attempts, max_attempts, visibility_timeout_s, \
+            backoff_base_s, created_at, died_at, payload) \
+        SELECT n, 'many', 0, 0, 3, 3, 300, 5, 0, 0, '' FROM generate_series(1, 2000) n; \
+        ANALYZE esker.dead_jobs; UPDATE esker.dead_jobs SET queue = 'few' WHERE id = 1000";
+    client.batch_execute(dead).await.unwrap();
+
+    let (_, looked) = cost(&mut client, "SELECT esker.redrive(NULL, 'few', NULL)").await;
+    assert!((1..30).contains(&looked), "{looked} rows and index entries");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cp_04_a_signal_reads_no_other_steps_of_its_job() {
+    let database = Database::with_tables();
+    let client = database.client().await;
+    let steps = "SELECT esker.enqueue_job('q', '1'); INSERT INTO esker.job_steps (job_id, name, created_at, value, signal_order) \
+        SELECT id, n::text, 0, '1', nullif(n % 2 * n, 0) FROM esker.jobs, generate_series(1, 1000) n; ANALYZE esker.job_steps";
+    client.batch_execute(steps).await.unwrap();
+
+    let signal = "BEGIN; SELECT esker.signal_job(id, 'go', '1'::text) FROM esker.jobs";
+    client.batch_execute(signal).await.unwrap();
+    let read =
+        "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables WHERE relname = 'job_steps'";
+    let read: i64 = client.query_one(read, &[]).await.unwrap().get(0);
+    assert!(read < 10, "{read} steps");
+    let order = "SELECT signal_order FROM esker.job_steps WHERE name = 'go'";
+    assert_eq!(client.query_one(order, &[]).await.unwrap().get::<_, i64>(0), 1000);
+}

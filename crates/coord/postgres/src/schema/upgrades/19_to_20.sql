@@ -71,6 +71,8 @@ BEGIN
     END LOOP;
 END $$;
 
+CREATE INDEX IF NOT EXISTS job_steps_signals ON {schema}.job_steps (job_id, signal_order) WHERE signal_order IS NOT NULL;
+
 -- A saved join with dead children keeps its answer.
 UPDATE {schema}.job_steps SET value = convert_to((convert_from(value, 'UTF8')::jsonb || '{"allows_dead":true}')::text, 'UTF8')
     WHERE CASE WHEN has_children AND value <> '' THEN (convert_from(value, 'UTF8')::jsonb ->> 'dead')::bigint > 0 END;
