@@ -1,6 +1,8 @@
-//! Waits for a future by blocking the thread.
+//! Blocks the thread: to wait for a future, or to let a future do its own writing.
 
 use std::{
+    cell::Cell,
+    future::poll_fn,
     pin::pin,
     sync::Arc,
     task::{Context, Poll, Wake, Waker},
@@ -8,6 +10,33 @@ use std::{
 };
 
 use tokio::task::coop::unconstrained;
+
+thread_local! {
+    static MAY_BLOCK: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs a future whose writes may block the thread until the disk has them, whenever `is_allowed` holds at a poll
+/// (DB-80). It should hold only while the thread has nothing else to do, such as renewing a claim.
+pub async fn allow_blocking<T>(is_allowed: impl Fn() -> bool, future: impl Future<Output = T>) -> T {
+    struct Restore(bool);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            MAY_BLOCK.set(self.0);
+        }
+    }
+
+    let mut future = pin!(future);
+    poll_fn(|cx| {
+        let _restore = Restore(MAY_BLOCK.replace(is_allowed()));
+        future.as_mut().poll(cx)
+    })
+    .await
+}
+
+/// Returns `true` if [`allow_blocking`] applies to the caller.
+pub fn may_block() -> bool {
+    MAY_BLOCK.get()
+}
 
 /// Waits for a future on this thread, without a runtime.
 ///

@@ -20,7 +20,7 @@ pub mod versions;
 mod wake;
 
 pub use backoff::Backoff;
-pub use blocking::{block_on, block_on_with};
+pub use blocking::{allow_blocking, block_on, block_on_with, may_block};
 pub use clock::Clock;
 pub use counter::Counter;
 pub use outcome::Outcome;

@@ -11,6 +11,7 @@ use std::{
     thread::JoinHandle,
 };
 
+use esker_db_api::may_block;
 use tokio::sync::watch;
 
 use crate::{
@@ -22,7 +23,7 @@ use crate::{
     requests::Request,
     shared::Shared,
     stats::Counters,
-    writer::Writer,
+    writer::{IdleWriter, Writer},
 };
 
 /// The part of a [`Database`](crate::Database) that its clones and held transactions share.
@@ -33,6 +34,7 @@ pub(crate) struct Handle {
     process: u32,
     /// This channel closes when the writer ends, which it does after all other threads.
     ended: watch::Receiver<()>,
+    idle_writer: Arc<IdleWriter>,
     /// The writer's thread, until `close` joins it.
     writer: Mutex<Option<JoinHandle<()>>>,
     /// Set if the file is a temporary copy of a backup, which is opened so that the backup stays unchanged. This
@@ -57,6 +59,7 @@ impl Handle {
             shared: shared.clone(),
             process: process::id(),
             ended,
+            idle_writer: Arc::default(),
             writer: Mutex::new(None),
             copy: Mutex::new(None),
         };
@@ -78,15 +81,23 @@ impl Handle {
             Synchronous::Normal => None,
         };
 
-        let writer = Writer::new(shared.clone(), writer, readers, flusher, ending);
-        let thread = shared.spawn("esker-writer".to_owned(), move || writer.run())?;
+        let writer = Box::new(Writer::new(shared.clone(), writer, readers, flusher, ending));
+        let idle_writer = Arc::clone(&handle.idle_writer);
+        let thread = shared.spawn("esker-writer".to_owned(), move || writer.run(&idle_writer))?;
         handle.set_writer(Some(thread));
         Ok(handle)
     }
 
-    /// Queues a request for the writer, when there is capacity.
+    /// Queues a request for the writer, when there is capacity. A caller that may block runs a lone write itself.
     pub(crate) async fn submit(&self, request: Request) -> Result<(), Error> {
         self.check_process()?;
+        let request = match request {
+            Request::Write(write) if may_block() => match self.idle_writer.write_here(write) {
+                Ok(()) => return Ok(()),
+                Err(write) => Request::Write(write),
+            },
+            request => request,
+        };
         self.shared.writes.push(request).await.map_err(|_| Error::Closed)
     }
 

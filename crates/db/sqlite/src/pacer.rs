@@ -67,6 +67,11 @@ impl Pacer {
         execute(conn, "BEGIN IMMEDIATE")
     }
 
+    /// Returns `true` if the writer has waited so often that [`begin`](Self::begin) may pause.
+    pub(crate) fn may_pause(&self) -> bool {
+        self.waits >= MIN_WAITS
+    }
+
     /// Records a wait for the lock that has ended at `unix_time`, and returns the rest of the pause if one is due.
     fn pause_after(&mut self, wait: Duration, unix_time: Duration) -> Option<Duration> {
         let period_of = |time: Duration| time.as_millis() / u128::from(PERIOD_MS);
@@ -88,7 +93,7 @@ impl Pacer {
 
         // The time until the end of the period, which divides a second evenly.
         let rest_ms = PERIOD_MS - unix_time.subsec_millis() % PERIOD_MS;
-        let competes = self.waits >= MIN_WAITS && self.waited + self.waited_before >= MIN_WAIT_TIME;
+        let competes = self.may_pause() && self.waited + self.waited_before >= MIN_WAIT_TIME;
         (competes && rest_ms <= GAP_MS).then(|| Duration::from_millis(rest_ms.into()))
     }
 }

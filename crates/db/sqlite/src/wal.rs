@@ -174,6 +174,25 @@ impl Checkpoints {
         }
     }
 
+    /// The size of the log, in pages, at which it is restarted now. Background work asks for a short log, because writes
+    /// wait for each checkpoint.
+    fn limit_in_force(&self, shared: &Shared, little_space: bool) -> u64 {
+        if little_space {
+            self.limit.min(LOW_SPACE_LIMIT)
+        } else if let Some(bulk_limit) = bulk_load_limit(shared) {
+            self.limit.max(bulk_limit)
+        } else if shared.wants_short_log.load(Ordering::Relaxed) {
+            self.limit.min(BACKGROUND_LIMIT)
+        } else {
+            self.limit
+        }
+    }
+
+    /// Returns `true` if [`run`](Self::run) has a restart to attempt.
+    pub(crate) fn is_log_full(&self, shared: &Shared, little_space: bool) -> bool {
+        shared.counters.wal_pages.get() >= self.limit_in_force(shared, little_space)
+    }
+
     /// Restarts the log if it has reached its limit and no reader prevents it. The limit is small while the disk has little
     /// space.
     pub(crate) fn run(&mut self, db: &WriterConnection, shared: &Arc<Shared>, little_space: bool) {
@@ -183,17 +202,7 @@ impl Checkpoints {
         }
 
         let pages = shared.counters.wal_pages.get();
-        // `self.limit` is the configured limit, and `limit` the one in force. Background work asks for a short log,
-        // because writes wait for each checkpoint.
-        let limit = if little_space {
-            self.limit.min(LOW_SPACE_LIMIT)
-        } else if let Some(bulk_limit) = bulk_load_limit(shared) {
-            self.limit.max(bulk_limit)
-        } else if shared.wants_short_log.load(Ordering::Relaxed) {
-            self.limit.min(BACKGROUND_LIMIT)
-        } else {
-            self.limit
-        };
+        let limit = self.limit_in_force(shared, little_space);
 
         // Below the limit, no restart is due unless the copier has finished. The copier starts at seven eighths of the
         // limit, but not below the configured limit, so only a bulk load's longer log gets one.

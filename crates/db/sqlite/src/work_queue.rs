@@ -79,16 +79,32 @@ impl<T> WorkQueue<T> {
         self.pop_while(|| true)
     }
 
-    /// Waits for the next item, for at most `wait`.
-    pub(crate) fn pop_within(&self, wait: Duration) -> Popped<T> {
+    /// Waits until the queue has an item or is closed, for at most `wait`.
+    pub(crate) fn wait(&self, wait: Duration) {
+        drop(self.lock_when_ready(wait));
+    }
+
+    fn lock_when_ready(&self, wait: Duration) -> MutexGuard<'_, QueueState<T>> {
         let sleeps = |state: &mut QueueState<T>| {
             let sleeps = state.items.is_empty() && !state.closed;
             state.asleep += usize::from(sleeps);
             sleeps
         };
         let waited = self.ready.wait_timeout_while(self.lock(), wait, sleeps);
-        let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        waited.unwrap_or_else(PoisonError::into_inner).0
+    }
 
+    /// Waits for the next item, for at most `wait`.
+    pub(crate) fn pop_within(&self, wait: Duration) -> Popped<T> {
+        self.pop_from(self.lock_when_ready(wait))
+    }
+
+    /// Takes the next item without waiting.
+    pub(crate) fn pop_now(&self) -> Popped<T> {
+        self.pop_from(self.lock())
+    }
+
+    fn pop_from(&self, mut state: MutexGuard<'_, QueueState<T>>) -> Popped<T> {
         match state.items.pop_front() {
             Some(item) => {
                 drop(state);

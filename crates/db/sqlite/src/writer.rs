@@ -17,7 +17,7 @@
 //!
 //! # Invariants
 //!
-//! - Writes run in the order of the queue. A held transaction, which a caller keeps open over several calls,
+//! - Writes run in the order of the queue. A caller runs its own only if that is empty (`writer/lending.rs`). A held transaction, which a caller keeps open over several calls,
 //!   shares its commit with no other write.
 //! - Each write of a group has its own savepoint, so its error or panic undoes only that write. If the transaction
 //!   itself fails, every write of the group fails.
@@ -25,6 +25,8 @@
 //!   wait for the flush.
 //! - A caller is told that its write has committed only once the commit is as durable as
 //!   [`Options::synchronous`](crate::Options::synchronous) asks, unless it has waived the flush.
+
+mod lending;
 
 use std::{
     collections::VecDeque,
@@ -35,8 +37,10 @@ use std::{
 };
 
 use esker_db_api::panic_message;
+use rusqlite::Connection;
 use tokio::sync::watch;
 
+pub(crate) use self::lending::IdleWriter;
 use crate::{
     Error, Savepoint,
     after_commit::AfterCommit,
@@ -144,16 +148,14 @@ impl Writer {
 
     /// Serves requests until the queue is closed and empty. Then it waits for the other threads and empties
     /// the log.
-    pub(crate) fn run(mut self) {
+    pub(crate) fn run(mut self: Box<Self>, idle: &IdleWriter) {
         let _guard = CloseOnPanic(self.shared.clone());
-        while let Some(request) = self.next_request() {
-            self.note_overlap();
-            match request {
-                Request::Write(write) => self.group_commit(write),
-                Request::Begin(begin) => self.hold(begin),
+        loop {
+            match self.next_request() {
+                Popped::Item(request) => self.serve(request),
+                Popped::TimedOut => self = idle.lend_until_needed(self),
+                Popped::Closed => break,
             }
-            self.checkpoints
-                .run(&self.db, &self.shared, self.growth.is_stopped);
         }
 
         // Dropping the flusher waits until every commit is flushed and answered.
@@ -187,30 +189,35 @@ impl Writer {
         }
     }
 
-    /// The next request, or `None` if the queue is closed and empty. When it takes one from the queue, it moves the
-    /// requests behind it to `pending`, up to the size of a group.
-    fn next_request(&mut self) -> Option<Request> {
-        self.pending.pop_front().or_else(|| {
-            let request = self.wait_for_request()?;
-            self.take_waiting(self.shared.options.max_batch - 1);
-            Some(request)
-        })
-    }
-
-    /// Waits for a request, and runs the checkpoints that become due meanwhile.
-    fn wait_for_request(&mut self) -> Option<Request> {
-        while let Some(pause) = self.checkpoints.next_due() {
-            if !pause.is_zero() {
-                match self.shared.writes.pop_within(pause) {
-                    Popped::Item(request) => return Some(request),
-                    Popped::Closed => return None,
-                    Popped::TimedOut => {}
-                }
-            }
+    /// The next request, without waiting. When it takes one from the queue, it moves the requests behind it to
+    /// `pending`, up to the size of a group. The checkpoints that are due come first.
+    fn next_request(&mut self) -> Popped<Request> {
+        if let Some(request) = self.pending.pop_front() {
+            return Popped::Item(request);
+        }
+        if self.checkpoints.next_due() == Some(Duration::ZERO) {
             self.restore_detector.poll(&self.db.conn, &self.shared);
             self.checkpoints.run_due(&self.db, &self.shared);
         }
-        self.shared.writes.pop()
+
+        let popped = self.shared.writes.pop_now();
+        if let Popped::Item(_) = popped {
+            self.take_waiting(self.shared.options.max_batch - 1);
+        }
+        popped
+    }
+
+    fn serve(&mut self, request: Request) {
+        self.note_overlap();
+        match request {
+            Request::Write(write) => {
+                let begun = self.begin(Pacer::begin);
+                self.group_commit(begun, write, self.shared.options.max_batch);
+            }
+            Request::Begin(begin) => self.hold(begin),
+        }
+        self.checkpoints
+            .run(&self.db, &self.shared, self.growth.is_stopped);
     }
 
     fn take_waiting(&mut self, most: usize) {
@@ -228,16 +235,15 @@ impl Writer {
         }
     }
 
-    /// Runs `first` and the writes that wait behind it in one transaction, and answers them after its commit.
-    fn group_commit(&mut self, first: Box<dyn Write>) {
-        let most = self.shared.options.max_batch;
+    /// Runs up to `most` writes in the transaction that has begun, and answers them after its commit.
+    fn group_commit(&mut self, begun: Result<(), Error>, first: Box<dyn Write>, most: usize) {
         let mut done: Vec<Box<dyn Write>> = Vec::with_capacity(self.pending.len() + 1);
         let mut after = AfterCommit::default();
         let is_alone = first.is_alone();
         let mut next = Some(first);
         let full_at = self.db.conn.total_changes() + MANY_ROWS;
 
-        let result = self.begin().and_then(|()| {
+        let result = begun.and_then(|()| {
             after.page_limit = self.growth.limit;
             while let Some(mut write) = next.take() {
                 let result = self.run_write(&mut *write, &mut after);
@@ -370,8 +376,11 @@ impl Writer {
         Ok(())
     }
 
-    /// Begins a transaction that has the write lock.
-    fn begin(&mut self) -> Result<(), Error> {
+    /// Begins a transaction, which `take_lock` gives the write lock.
+    fn begin(
+        &mut self,
+        take_lock: impl FnOnce(&mut Pacer, &Connection) -> rusqlite::Result<()>,
+    ) -> Result<(), Error> {
         if self.shared.options.read_only {
             return Err(Error::ReadOnly);
         }
@@ -387,7 +396,7 @@ impl Writer {
             .before_begin(&self.db, &self.shared, self.checkpoints.is_copying());
 
         self.shared.awaits_lock.store(true, Relaxed);
-        let locked = self.pacer.begin(conn);
+        let locked = take_lock(&mut self.pacer, conn);
         self.shared.awaits_lock.store(false, Relaxed);
         locked?;
 
@@ -501,7 +510,7 @@ impl Writer {
             return;
         }
 
-        match self.begin() {
+        match self.begin(Pacer::begin) {
             Ok(()) => {
                 drop(caller.send(Ok(())));
                 let reason = self.serve_held(&calls);

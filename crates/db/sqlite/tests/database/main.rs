@@ -11,6 +11,7 @@ mod compacting;
 mod files;
 mod flushing;
 mod held;
+mod lending;
 mod open;
 mod pacer;
 mod pairing;
