@@ -11,7 +11,7 @@
 //!
 //! | part | modules |
 //! |---|---|
-//! | the connection | `link`, `messages`, `options`, `stdio` |
+//! | the connection | `link`, `backlog`, `outbox`, `messages`, `options`, `stdio` |
 //! | requests | `requests`, and for each topic `enqueue`, `managing`, `schedules`, `status`, `streams`, `locks`, `setup` |
 //! | runs | `run` for jobs, `consumers` for batches, `failures` for the reports of both |
 //! | `esker worker` | `supervisor`, `process_pool`, `process`, `filter` |
@@ -21,6 +21,7 @@
     expect(dead_code, reason = "most of it serves `esker worker`, which needs Unix")
 )]
 
+mod backlog;
 mod consumers;
 mod enqueue;
 mod failures;
@@ -31,6 +32,7 @@ mod locks;
 mod managing;
 mod messages;
 mod options;
+mod outbox;
 #[cfg(unix)]
 mod process;
 #[cfg(unix)]

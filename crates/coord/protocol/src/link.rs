@@ -2,7 +2,9 @@
 //!
 //! Each line is a tag, a space and a JSON message. The tag names a run (`j7`) or a request (`r7`).
 //!
-//! - Sending never waits. Lines collect in a buffer, and [`Link::write`] writes them in order.
+//! - Sending never waits. Lines collect in an `Outbox`, and [`Link::write`] writes them in order.
+//! - After a line with the tag `d7`, the next answer of `r7` is *direct*: it goes to a second output, on which the
+//!   calling thread waits (WORK-81).
 //! - A run stays open until the program sends its last message or ends, even after Esker has cancelled the run. An
 //!   open run keeps its slot, so a program that is still cleaning up gets no extra job.
 //! - A malformed or oversized line fails only its own run or request.
@@ -14,7 +16,7 @@
 
 use std::{
     collections::HashMap,
-    io::{self, Write as _},
+    io,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -23,21 +25,22 @@ use esker_coord_runtime::Executor;
 use esker_support::text::printable;
 use parking_lot::Mutex;
 use tokio::{
-    io::{
-        AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _,
-        BufReader,
-    },
-    sync::{Notify, SetOnce, mpsc, watch},
+    io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, BufReader},
+    sync::{Semaphore, SetOnce, mpsc, watch},
 };
 use tokio_util::sync::CancellationToken;
 
-use super::messages::{CancelReason, Hello, Outgoing, Request, RunMessage, to_json};
+use super::{
+    backlog::{Backlog, Charge},
+    messages::{CancelReason, Hello, Outgoing, Request, RunMessage, to_json},
+    outbox::Outbox,
+};
 
 /// The longest line from a program, without its line feed.
 const MAX_LINE_BYTES: usize = 16 << 20;
 
-/// Subscriptions wait while so much is not written yet.
-const MAX_UNSENT_BYTES: usize = 4 << 20;
+/// The most large answers that are read from the store at a time.
+const MAX_LARGE_READS: usize = 8;
 
 /// The time in which a program must end a run that was cancelled.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,20 +51,48 @@ const RUN_PREFIX: char = 'j';
 /// The first letter of a request's tag.
 const REQUEST_PREFIX: char = 'r';
 
+/// The first letter of a request's tag, if its next answer is to be direct.
+const DIRECT_PREFIX: char = 'd';
+
 /// A message, or what is wrong with it.
 pub(super) type Parsed<T> = Result<T, String>;
 
 type InboxSender = mpsc::UnboundedSender<Parsed<RunMessage>>;
 
+/// A line of a request.
+pub(super) struct Incoming {
+    pub(super) tag: u64,
+    pub(super) request: Parsed<Request>,
+    pub(super) charge: Charge,
+}
+
+/// The size of an answer, which decides how its memory is limited.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum AnswerSize {
+    /// It is charged to the backlog.
+    Small,
+    /// Its request has waited for [`Link::room`].
+    Large,
+}
+
+struct LargeReads(Semaphore);
+
+impl Default for LargeReads {
+    fn default() -> Self {
+        Self(Semaphore::new(MAX_LARGE_READS))
+    }
+}
+
 /// The connection to a program.
 #[derive(Default)]
 pub(crate) struct Link {
-    /// The lines that are not written yet.
-    unsent: Mutex<Vec<u8>>,
-    /// Wakes `write` when a line was added.
-    has_unsent: Notify,
-    /// Wakes the callers of `room` when `unsent` was emptied.
-    has_room: Notify,
+    outbox: Outbox,
+    /// The direct answers, if there is an output for them.
+    direct_outbox: Option<Outbox>,
+    /// The request whose next answer is direct.
+    direct_request: Mutex<Option<u64>>,
+    backlog: Backlog,
+    large_reads: LargeReads,
     runs: Mutex<RunTable>,
     /// The program's registration with its dispatcher, while it takes jobs.
     executor: Mutex<Option<Executor>>,
@@ -102,6 +133,23 @@ pub(super) struct InUse {
 }
 
 impl Link {
+    /// A link whose direct answers are written by [`write_direct`](Self::write_direct).
+    pub(super) fn with_direct_answers() -> Self {
+        Self {
+            direct_outbox: Some(Outbox::default()),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn has_direct_answers(&self) -> bool {
+        self.direct_outbox.is_some()
+    }
+
+    /// Returns `true` if a thread of the program waits for a direct answer to this request.
+    pub(super) fn awaits_direct_answer(&self, request: u64) -> bool {
+        *self.direct_request.lock() == Some(request)
+    }
+
     /// Returns a guard that delays the program's retirement.
     pub(super) fn keep_in_use(self: &Arc<Self>) -> InUse {
         InUse {
@@ -159,24 +207,43 @@ impl Link {
     }
 
     /// Sends a reply to the request with this number.
-    pub(super) fn answer(&self, request: u64, message: &Outgoing<'_>) {
-        self.send(REQUEST_PREFIX, request, message);
+    pub(super) fn answer(&self, request: u64, message: &Outgoing<'_>, size: AnswerSize) {
+        let is_direct = self
+            .direct_request
+            .lock()
+            .take_if(|tag| *tag == request)
+            .is_some();
+        let outbox = self
+            .direct_outbox
+            .as_ref()
+            .filter(|_| is_direct)
+            .unwrap_or(&self.outbox);
+        let backlog = (size == AnswerSize::Small).then_some(&self.backlog);
+        outbox.push(REQUEST_PREFIX, request, message, backlog);
     }
 
     /// Waits until the program has read enough for another large message.
     pub(super) async fn room(&self) {
-        loop {
-            let emptied = self.has_room.notified();
-            if self.unsent.lock().len() < MAX_UNSENT_BYTES {
-                return;
-            }
-            emptied.await;
+        self.outbox.room().await;
+        if let Some(outbox) = &self.direct_outbox {
+            outbox.room().await;
         }
+    }
+
+    /// Reads the content of a large answer once there is room. Send that answer before the next `await`.
+    pub(super) async fn read_large<T>(&self, reading: impl Future<Output = T>) -> T {
+        let _permit = self.large_reads.0.acquire().await;
+        self.room().await;
+        reading.await
     }
 
     /// Answers `hello`, the first request of a worker's process.
     pub(super) fn welcome(&self, hello: &Hello) {
-        self.answer(hello.tag, &Outgoing::Ok { value: to_json(&()) });
+        self.answer(
+            hello.tag,
+            &Outgoing::Ok { value: to_json(&()) },
+            AnswerSize::Small,
+        );
     }
 
     /// Records how the program has ended, unless that is known already, and closes the inboxes of all runs.
@@ -202,24 +269,26 @@ impl Link {
     }
 
     /// Reads until the program closes its side. Messages go to their runs, and requests to `requests`.
-    pub(super) async fn read(
-        &self,
-        input: impl AsyncRead + Unpin,
-        requests: mpsc::Sender<(u64, Parsed<Request>)>,
-    ) {
+    pub(super) async fn read(&self, input: impl AsyncRead + Unpin, requests: mpsc::Sender<Incoming>) {
         let mut input = BufReader::with_capacity(1 << 16, input);
         let mut line = Vec::new();
 
         while let Ok(true) = read_line(&mut input, &mut line).await {
             match split_tag(&line) {
                 Some((RUN_PREFIX, run, body)) => self.deliver(run, parse(&line, body)),
-                Some((REQUEST_PREFIX, request, body)) => match parse(&line, body) {
+                Some((letter @ (REQUEST_PREFIX | DIRECT_PREFIX), tag, body)) => match parse(&line, body) {
                     // Handle `retire` immediately, so that this process gets no further job.
                     Ok(Request::Retire {}) => {
                         self.stop_taking_jobs();
                         self.is_retiring.cancel();
                     }
-                    parsed => drop(requests.send((request, parsed)).await),
+                    request => {
+                        if letter == DIRECT_PREFIX {
+                            *self.direct_request.lock() = Some(tag);
+                        }
+                        let charge = self.backlog.charge(line.len());
+                        drop(requests.send(Incoming { tag, request, charge }).await);
+                    }
                 },
                 _ => self.report_untagged(&line),
             }
@@ -227,26 +296,19 @@ impl Link {
             line.clear();
             // One huge line must not keep its memory for the life of the connection.
             line.shrink_to(1 << 16);
+            self.backlog.room().await;
         }
     }
 
-    /// Writes until the link is closed, or the program has gone.
-    pub(super) async fn write(&self, mut output: impl AsyncWrite + Unpin) -> io::Result<()> {
-        loop {
-            let is_open = self
-                .is_closed
-                .run_until_cancelled(self.has_unsent.notified())
-                .await
-                .is_some();
+    /// Writes until the link is closed.
+    pub(super) async fn write(&self, output: impl AsyncWrite + Unpin) {
+        self.outbox.write(output, &self.is_closed).await;
+    }
 
-            let lines = std::mem::take(&mut *self.unsent.lock());
-            self.has_room.notify_waiters();
-            output.write_all(&lines).await?;
-            output.flush().await?;
-
-            if !is_open {
-                return output.shutdown().await;
-            }
+    /// Writes the direct answers until the link is closed.
+    pub(super) async fn write_direct(&self, output: impl AsyncWrite + Unpin) {
+        if let Some(outbox) = &self.direct_outbox {
+            outbox.write(output, &self.is_closed).await;
         }
     }
 
@@ -275,27 +337,6 @@ impl Link {
             None => tracing::warn!(start, "a program has sent a line without a tag"),
         }
     }
-
-    /// Appends a line with this tag and message to `unsent`.
-    fn send(&self, letter: char, number: u64, message: &Outgoing<'_>) {
-        let mut unsent = self.unsent.lock();
-        let start = unsent.len();
-        write!(unsent, "{letter}{number} ").expect("a vector takes all bytes");
-        serde_json::to_writer(&mut *unsent, message).expect("messages are JSON");
-
-        // A payload is raw JSON, and may have line breaks between its tokens. They become spaces, to keep the message
-        // on one line.
-        for byte in &mut unsent[start..] {
-            *byte = if matches!(byte, b'\n' | b'\r') {
-                b' '
-            } else {
-                *byte
-            };
-        }
-
-        unsent.push(b'\n');
-        self.has_unsent.notify_one();
-    }
 }
 
 /// One run on a link.
@@ -313,7 +354,7 @@ impl RunChannel {
     }
 
     pub(super) fn send(&self, message: &Outgoing<'_>) {
-        self.link.send(RUN_PREFIX, self.run, message);
+        self.link.outbox.push(RUN_PREFIX, self.run, message, None);
     }
 
     /// Ends a run that the program has not heard of.
@@ -394,9 +435,78 @@ fn parse<T: serde::de::DeserializeOwned>(line: &[u8], body: &[u8]) -> Parsed<T> 
 
 #[cfg(test)]
 mod tests {
-    use futures_util::future::join_all;
+    use std::{cell::Cell, pin::pin};
 
-    use super::{Link, MAX_UNSENT_BYTES, Outgoing};
+    use futures_util::{FutureExt as _, future::join_all};
+    use tokio::{
+        io::{duplex, sink},
+        sync::mpsc,
+        task::{coop::unconstrained, yield_now},
+    };
+
+    use super::{AnswerSize, Link, Outgoing};
+    use crate::outbox::MAX_UNSENT_BYTES;
+
+    const MIB: usize = 1 << 20;
+
+    fn message_of(bytes: usize) -> Outgoing<'static> {
+        Outgoing::Error {
+            text: "x".repeat(bytes),
+        }
+    }
+
+    /// Polls a future once, and returns whether it has ended.
+    fn advance(future: impl Future) -> bool {
+        unconstrained(future).now_or_never().is_some()
+    }
+
+    #[test]
+    fn work_80_no_line_is_read_while_requests_and_small_answers_have_32_mib() {
+        let link = Link::default();
+        let lines = format!("r1 {}\n", " ".repeat(8 * MIB - 3)).repeat(9);
+        let (sender, mut requests) = mpsc::channel(64);
+        let mut reading = pin!(link.read(lines.as_bytes(), sender));
+        let mut open = Vec::new();
+        let mut read = |open: &mut Vec<_>| {
+            advance(reading.as_mut());
+            open.extend(std::iter::from_fn(|| requests.try_recv().ok()));
+            open.len()
+        };
+
+        assert_eq!(read(&mut open), 4);
+        open.pop();
+        assert_eq!(read(&mut open), 4);
+
+        link.answer(1, &message_of(8 * MIB), AnswerSize::Small);
+        link.answer(1, &message_of(8 * MIB), AnswerSize::Large);
+        open.truncate(2);
+        assert_eq!(read(&mut open), 3);
+        advance(link.write(sink()));
+        assert_eq!(read(&mut open), 4);
+    }
+
+    #[tokio::test]
+    async fn work_80_large_answers_wait_for_a_program_that_does_not_read_and_not_for_one_that_has_gone() {
+        let link = Link::default();
+        let answers = Cell::new(0);
+        let request = async |tag| {
+            link.read_large(yield_now()).await;
+            link.answer(tag, &message_of(MAX_UNSENT_BYTES), AnswerSize::Large);
+            answers.update(|answers| answers + 1);
+        };
+        let mut requests = pin!(join_all((0..20).map(request)));
+        for _ in 0..20 {
+            advance(requests.as_mut());
+        }
+        assert_eq!(answers.get(), 8);
+
+        let (output, program) = duplex(1);
+        drop(program);
+        tokio::select! {
+            _ = requests => assert_eq!(answers.get(), 20),
+            () = link.write(output) => panic!("the link is open"),
+        }
+    }
 
     #[tokio::test]
     async fn work_77_many_readers_of_a_large_event_keep_a_few_copies_of_it() {
@@ -404,8 +514,8 @@ mod tests {
         let text = "x".repeat(MAX_UNSENT_BYTES / 4);
         let reader = async |tag| {
             link.room().await;
-            link.answer(tag, &Outgoing::Error { text: text.clone() });
-            link.unsent.lock().len() / text.len()
+            link.answer(tag, &Outgoing::Error { text: text.clone() }, AnswerSize::Large);
+            link.outbox.unsent_bytes() / text.len()
         };
         let reading = async {
             let copies = join_all((0..12).map(reader)).await;
@@ -414,8 +524,7 @@ mod tests {
         };
 
         let mut output = Vec::new();
-        let (copies, written) = tokio::join!(reading, link.write(&mut output));
-        written.unwrap();
+        let (copies, ()) = tokio::join!(reading, link.write(&mut output));
         assert_eq!(copies.into_iter().max(), Some(4));
         assert_eq!(output.len() / text.len(), 12);
     }

@@ -348,6 +348,8 @@ pub(super) enum Request {
     },
     /// Ends the open request with the same tag.
     Close {},
+    /// Asks whether the answers to lines with the tag `d` are direct.
+    Direct {},
     /// Moves a consumer to a new offset, and fails unless it is at the given old one.
     AdvanceOffset(AdvanceOffset),
     /// Asks Esker to replace this process once its runs have ended.

@@ -98,6 +98,7 @@ impl<'a> Process<'a> {
                     link: &link,
                     // Only `esker connect` can have a test's clock.
                     clock: None,
+                    has_own_thread: false,
                 };
                 let served = match launch {
                     Launch::Exec { command, socket_fd } => {
@@ -163,10 +164,10 @@ async fn serve_child(
     let (mut program, mut socket) = spawn(command, socket_fd)?;
     let (input, output) = socket.split();
     let mut serving = Box::pin(async {
-        // A failed write must not end the reading: a program that has exited may have left unread lines.
+        // The end of the writing must not end the reading: a program that has exited may have left unread lines.
         tokio::select! {
             cleanup = session.take_requests(input, Some(hello_sender)) => Some(cleanup),
-            cleanup = link.write(output).then(|_| pending()) => cleanup,
+            cleanup = link.write(output).then(|()| pending()) => cleanup,
         }
     });
 

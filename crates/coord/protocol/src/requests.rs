@@ -20,11 +20,12 @@
 //! program asks for `more`. A *run* is the program's handling of one attempt of a job, or of one batch of a consumer's
 //! events.
 
-use std::{collections::HashMap, pin::pin, sync::Arc, time::Duration};
+use std::{cell::Cell, collections::HashMap, pin::pin, rc::Rc, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use esker_coord_runtime::{Attempt, Clock, JobPage, Queue, SettingsChange, Store};
 use esker_coord_runtime::{Observers, fire_due_schedules, work_ready_observed};
+use esker_db_api::allow_blocking;
 use futures_util::{
     StreamExt as _,
     future::{Either, LocalBoxFuture},
@@ -40,7 +41,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     consumers::{BatchForwarder, consumers_of},
     failures::{FailureReport, ReportSender, WorkerObserver},
-    link::{Link, OnHang, Parsed},
+    link::{AnswerSize, Incoming, Link, OnHang, Parsed},
     messages::{Hello, Json, Outgoing, Request, to_json},
     options::{QueueSpec, ceil_seconds, duration},
     run::Forwarder,
@@ -65,6 +66,49 @@ pub(crate) struct Session<'a> {
     pub(crate) link: &'a Arc<Link>,
     /// The store's clock, if a test moves it.
     pub(crate) clock: Option<&'a Clock>,
+    /// True if the thread runs no jobs and serves no other program.
+    pub(crate) has_own_thread: bool,
+}
+
+impl Request {
+    /// Returns `true` if the request may stay open until the program sends another line, so that it must not keep Esker
+    /// from reading. Such a request holds only names.
+    fn awaits_program(&self) -> bool {
+        matches!(
+            self,
+            Self::Lock { .. } | Self::Listen { .. } | Self::Read(_) | Self::RunReady { .. }
+        )
+    }
+
+    /// Returns `true` if the answer may have stored data, such as payloads or results.
+    fn has_large_answer(&self) -> bool {
+        matches!(
+            self,
+            Self::Jobs(_)
+                | Self::ListJobs(_)
+                | Self::Outcome { .. }
+                | Self::Status { .. }
+                | Self::GetSchedule { .. }
+                | Self::ListSchedules(_)
+                | Self::Read(_)
+        )
+    }
+
+    /// Returns `true` if each answer takes one short commit (DB-80).
+    fn is_short_write(&self) -> bool {
+        matches!(
+            self,
+            Self::Enqueue(_)
+                | Self::EnqueueOrFind(_)
+                | Self::Publish { .. }
+                | Self::Notify { .. }
+                | Self::Lock { .. }
+                | Self::Signal { .. }
+                | Self::Send { .. }
+                | Self::SaveOffset { .. }
+                | Self::AdvanceOffset(_)
+        )
+    }
 }
 
 /// Serves a program on standard input and output until it closes its side. `clock` is the store's clock, if a test
@@ -72,17 +116,32 @@ pub(crate) struct Session<'a> {
 #[inline(never)]
 pub fn serve<'a>(store: &'a Store, clock: Option<&'a Clock>) -> LocalBoxFuture<'a, ()> {
     Box::pin(async move {
-        let link = &Arc::new(Link::default());
-        let session = Session { store, link, clock };
+        let session = |link| Session {
+            store,
+            link,
+            clock,
+            has_own_thread: true,
+        };
 
         // Non-blocking pipes and sockets need no threads of their own. Dropping `_restore` makes them blocking again.
+        #[cfg(unix)]
+        let direct_link = Arc::new(Link::with_direct_answers());
+        let link = Arc::new(Link::default());
         #[cfg(unix)]
         if super::stdio::can_be_nonblocking()
             && let Ok((input, output, _restore)) = super::stdio::nonblocking()
         {
-            return session.serve(input, output, None).await;
+            return match super::stdio::reverse_of_input() {
+                Some(direct_output) => {
+                    let session = session(&direct_link);
+                    tokio::join!(biased; session.serve(input, output, None), direct_link.write_direct(direct_output)).0
+                }
+                None => session(&link).serve(input, output, None).await,
+            };
         }
-        session.serve(tokio::io::stdin(), tokio::io::stdout(), None).await;
+        session(&link)
+            .serve(tokio::io::stdin(), tokio::io::stdout(), None)
+            .await;
     })
 }
 
@@ -100,8 +159,7 @@ impl Session<'_> {
             cleanup.await;
             self.link.close();
         };
-        // A write fails only if the program is gone, so the error is ignored.
-        let ((), _gone) = tokio::join!(answering, self.link.write(output));
+        tokio::join!(biased; answering, self.link.write(output));
     }
 
     /// Handles requests until the program closes its side or the link ends.
@@ -129,9 +187,12 @@ impl Session<'_> {
             }
         });
         let mut is_reading = true;
+        // With one open request, nothing else needs the thread: no other lock is renewed, and no reader waits.
+        let has_one_request = Rc::new(Cell::new(false));
 
         loop {
-            let (tag, request) = tokio::select! {
+            has_one_request.set(close_tokens.len() == 1 && requests.is_empty());
+            let Incoming { tag, request, charge } = tokio::select! {
                 // The input has ended. The loop goes on until it has taken the requests that are still queued.
                 () = &mut lines, if is_reading => {
                     is_reading = false;
@@ -158,7 +219,12 @@ impl Session<'_> {
             }
 
             match request {
-                Ok(Request::Close {}) => close_tokens.get(&tag).map_or((), CancellationToken::cancel),
+                Ok(Request::Close {}) => match close_tokens.get(&tag) {
+                    Some(closed) => closed.cancel(),
+                    // The request has just ended, and its last answer has taken the usual way.
+                    None if self.link.awaits_direct_answer(tag) => self.reply(tag, Ok(to_json(&()))),
+                    None => {}
+                },
                 Ok(Request::More {}) => subscriptions.get(&tag).map_or((), |more| more.notify_one()),
                 Ok(_) if close_tokens.contains_key(&tag) => {
                     self.reply(tag, Err(anyhow::anyhow!("this request is open already")));
@@ -183,9 +249,14 @@ impl Session<'_> {
                 }
                 Ok(request) => {
                     let closed = close_tokens.entry(tag).or_default().clone();
+                    let charge = (!request.awaits_program()).then_some(charge);
+                    let is_short = self.has_own_thread && request.is_short_write();
+                    let has_one_request = Rc::clone(&has_one_request);
                     // This future is large, and would otherwise set the size of each subscription.
                     open.push(Either::Right(Box::pin(async move {
-                        self.reply(tag, self.handle(tag, request, &closed).await);
+                        let may_block = || is_short && has_one_request.get();
+                        allow_blocking(may_block, pin!(self.answer(tag, request, &closed))).await;
+                        drop(charge);
                         tag
                     })));
                 }
@@ -194,11 +265,30 @@ impl Session<'_> {
         }
 
         // No more requests arrive, so close the open ones. `count` polls them all to their end.
+        has_one_request.set(false);
         close_tokens.values().for_each(CancellationToken::cancel);
         async move { drop(timeout(CLEANUP_TIMEOUT, open.count()).await) }
     }
 
-    /// Sends one reply to the request with this tag.
+    /// Carries out a request, and sends its last reply.
+    async fn answer(&self, tag: u64, request: Request, closed: &CancellationToken) {
+        let is_large = request.has_large_answer();
+        // A `read` may wait for events, and takes its turn only afterwards.
+        let takes_turn = is_large && !request.awaits_program();
+        let handling = pin!(self.handle(tag, request, closed));
+        let result = if takes_turn {
+            self.link.read_large(handling).await
+        } else {
+            handling.await
+        };
+
+        match result {
+            Ok(value) if is_large => self.reply_large(tag, value),
+            result => self.reply(tag, result),
+        }
+    }
+
+    /// Sends one small reply to the request with this tag.
     pub(super) fn reply(&self, tag: u64, result: anyhow::Result<Json>) {
         let message = result.map_or_else(
             |error| Outgoing::Error {
@@ -206,7 +296,12 @@ impl Session<'_> {
             },
             |value| Outgoing::Ok { value },
         );
-        self.link.answer(tag, &message);
+        self.link.answer(tag, &message, AnswerSize::Small);
+    }
+
+    /// Sends a reply that has waited for room on the link.
+    pub(super) fn reply_large(&self, tag: u64, value: Json) {
+        self.link.answer(tag, &Outgoing::Ok { value }, AnswerSize::Large);
     }
 
     /// Returns the queue with this stored name. That may be the queue of an outbox, which holds deliveries to external
@@ -269,7 +364,7 @@ impl Session<'_> {
                 to_json(&stream.publish_with_key(key.as_deref(), payload).await?)
             }
             Request::PublishEvents(events) => to_json(&events.publish(store).await?),
-            Request::Read(read) => read.answer(store, closed).await?,
+            Request::Read(read) => read.answer(self, closed).await?,
             Request::Subscribe(_) | Request::More {} => unreachable!("`take_requests` has these"),
             Request::SaveOffset {
                 stream,
@@ -312,6 +407,7 @@ impl Session<'_> {
                 queues,
                 failures,
             } => self.run_ready(app.as_deref(), &queues, failures).await?,
+            Request::Direct {} => to_json(&self.link.has_direct_answers()),
             Request::Advance { seconds } => self.advance_clock(seconds)?,
             // Only a misplaced `hello` gets here: `take_requests` handles `close`, and the link handles `retire`.
             Request::Hello(_) | Request::Close {} | Request::Retire {} => {

@@ -54,3 +54,10 @@ fn nonblocking_copy(stream: impl AsFd) -> io::Result<OwnedFd> {
     rustix::io::ioctl_fionbio(&stream, true)?;
     stream.as_fd().try_clone_to_owned()
 }
+
+/// Returns the way back to the program, if standard input is a socket.
+pub(super) fn reverse_of_input() -> Option<pipe::Sender> {
+    let is_socket = FileType::from_raw_mode(fstat(io::stdin()).ok()?.st_mode) == FileType::Socket;
+    let copy = is_socket.then(|| nonblocking_copy(io::stdin()))?;
+    copy.and_then(pipe::Sender::from_owned_fd_unchecked).ok()
+}

@@ -146,10 +146,14 @@ pub(super) struct Read {
 }
 
 impl Read {
-    pub(super) async fn answer(&self, store: &Store, closed: &CancellationToken) -> anyhow::Result<Json> {
-        let stream = store.stream(&self.stream)?;
+    pub(super) async fn answer(
+        &self,
+        session: &Session<'_>,
+        closed: &CancellationToken,
+    ) -> anyhow::Result<Json> {
+        let stream = session.store.stream(&self.stream)?;
         let after = start_offset(&stream, self.consumer.as_deref(), self.after).await?;
-        let (events, missed) = self.events(&stream, after, closed).await?;
+        let (events, missed) = self.events(&stream, after, session.link, closed).await?;
 
         if self.text {
             return Ok(to_json(&Event::list(&events, missed)));
@@ -165,13 +169,15 @@ impl Read {
         &self,
         stream: &Stream,
         after: i64,
+        link: &Link,
         closed: &CancellationToken,
     ) -> anyhow::Result<(Vec<StreamEvent>, u64)> {
+        let read_alone = || link.read_large(self.read_alone(stream, after));
         // Read directly, unless this request may wait and the stream has subscribers whose reads it can share. If
         // that read finds nothing and the request may wait, go on to subscribe.
         let waits = self.seconds > 0.0;
         if !(waits && has_subscriptions(stream)) {
-            let (events, missed) = self.read_alone(stream, after).await?;
+            let (events, missed) = read_alone().await?;
             if !(waits && events.is_empty()) {
                 return Ok((events, missed));
             }
@@ -182,8 +188,9 @@ impl Read {
         // If the request is closed, the time is up or the subscription fails, a direct read gives the answer or the
         // error.
         let Some(Ok(Some(Ok(first)))) = closed.run_until_cancelled(waiting).await else {
-            return self.read_alone(stream, after).await;
+            return read_alone().await;
         };
+        link.room().await;
 
         let limit = usize::try_from(self.limit).unwrap_or(0);
         let page = iter::once(first).chain(iter::from_fn(|| next_buffered(&mut receiver)));
@@ -192,7 +199,7 @@ impl Read {
         // A subscription buffers only one page. If that page is full and the program has asked for more, a direct read
         // can return more.
         if events.len() == EVENTS_PER_PAGE && limit > EVENTS_PER_PAGE {
-            return self.read_alone(stream, after).await;
+            return read_alone().await;
         }
 
         let missed = receiver.missed();
@@ -252,7 +259,7 @@ impl Session<'_> {
                 .run_until_cancelled(next_batch(&mut receiver, self.link))
                 .await
         {
-            self.reply(tag, Ok(batch?));
+            self.reply_large(tag, batch?);
         }
         Ok(to_json(&()))
     }
@@ -270,6 +277,8 @@ impl Session<'_> {
 
         while let Some(wake) = closed.run_until_cancelled(wakes.recv()).await {
             wake.context("the store was closed")?;
+            // Wakes coalesce while this waits.
+            self.link.room().await;
             self.reply(tag, Ok(to_json(&true)));
         }
         Ok(to_json(&()))

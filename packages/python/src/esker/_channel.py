@@ -16,7 +16,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from . import _program
+from . import _direct, _program
+from ._direct import DirectSocket
 from ._errors import Error
 from ._options import to_json
 
@@ -61,6 +62,8 @@ class Channel:
         """The thread that is in the middle of a line."""
         self.is_inherited = False
         """This process is the child of a fork, and the channel is its parent's."""
+        self.idle_sockets: list[DirectSocket] = []
+        """Has the socket for direct answers while no call waits on it."""
         self._source, self._sink, self._on_job = source, sink, on_job
         self._numbers = itertools.count(1)
         self._writing, self._unsent = threading.Lock(), deque[bytes]()
@@ -107,11 +110,12 @@ class Channel:
             finally:
                 self.writer = None
 
-    def open(self, kind: str, body: Body, receiver: Receiver | None = None) -> "Request":
+    def open(self, kind: str, body: Body, receiver: Receiver | None = None, *, blocks: bool = False) -> "Request":
+        """With `blocks`, the caller must go on to wait in `Request.next` without a timeout."""
         request = Request(self, f"r{next(self._numbers)}")
         self.receivers[request.tag] = receiver or request.answers.put
         try:
-            self.send(request.tag, (kind, body))
+            request.send((kind, to_json(body)), blocks)
         except (TypeError, ValueError):
             request.forget()
             raise
@@ -121,7 +125,7 @@ class Channel:
 
     def ask(self, kind: str, body: Body) -> Any:
         """Makes a request that has one answer."""
-        request = self.open(kind, body)
+        request = self.open(kind, body, blocks=True)
         try:
             return request.next()
         except BaseException:
@@ -150,6 +154,7 @@ class Channel:
         """Ends the channel in the child of a fork, and returns the receivers of the open requests."""
         # A reader that is a greenlet survives the fork.
         self._source = self._sink = -1
+        self.idle_sockets = []
         self.is_inherited = True
         self._ended = ("error", {"text": FORKED})
 
@@ -206,19 +211,25 @@ class Channel:
         return "its log has the reason"
 
     def _route(self, line: str) -> None:
-        tag, _, text = line.partition(" ")
-        try:
-            [(kind, body)] = _decode(text)[0].items()
-        except (ValueError, RecursionError) as error:
-            kind, body = "error", {"text": f"Python cannot read the JSON: {error}"}
+        tag, message = _parse(line)
+        kind, body = message
         if kind in ("job", "failed"):
             self._on_job(self, tag, kind, body)
         elif receiver := self.receivers.get(tag):
-            receiver((kind, body))
+            receiver(message)
         elif kind == "cancel":
             self._on_job(self, tag, kind, body)
         elif tag.startswith("j") and kind != "stopping":
             self.send(tag, ("fail", {"error": body["text"]}) if kind == "error" else ("release", {}))
+
+
+def _parse(line: str) -> tuple[str, Message]:
+    tag, _, text = line.partition(" ")
+    try:
+        [message] = _decode(text)[0].items()
+    except (ValueError, RecursionError) as error:
+        message = ("error", {"text": f"Python cannot read the JSON: {error}"})
+    return tag, message
 
 
 def disown_all() -> None:
@@ -258,22 +269,47 @@ def _wait_until_ready(descriptor: int, event: int) -> None:
 
 
 class Request:
+    _socket: DirectSocket | None = None
+    """Set while the next answer is direct."""
+
     def __init__(self, channel: Channel, tag: str) -> None:
         self.channel, self.tag = channel, tag
         # gevent may replace the class after this module is imported.
         self.answers: queue.SimpleQueue[Message] = queue.SimpleQueue()
 
+    def send(self, message: Outgoing, blocks: bool) -> None:
+        """If the caller `blocks` for the answer, it gets the socket for direct answers, unless another call has that."""
+        tag = self.tag
+        if blocks and self.channel.idle_sockets and GEVENT not in sys.modules:
+            try:
+                self._socket = self.channel.idle_sockets.pop()
+                tag = f"d{tag[1:]}"
+            except IndexError:
+                pass
+        self.channel.send(tag, message)
+
     def next(self, timeout: float | None = None) -> Any:
+        # Without a line, the channel's reader reports the end.
+        if (direct := self._socket) and not self.channel.is_inherited and (line := direct.read_line()):
+            self._socket = None
+            self.channel.idle_sockets.append(direct)
+            # The reader may have queued a later message already. A request without a receiver is never answered.
+            if self.tag in self.channel.receivers:
+                return value_of(_parse(line)[1])
         try:
             return value_of(self.answers.get(timeout=timeout))
         except queue.Empty:
             raise TimeoutError from None
 
-    def close(self) -> None:
-        self.channel.send(self.tag, ("close", {}))
+    def close(self, *, blocks: bool = False) -> None:
+        self.send(("close", "{}"), blocks)
 
     def forget(self) -> None:
         self.channel.receivers.pop(self.tag, None)
+        # An exception may have cut a line in two, so no later call gets the socket.
+        if direct := self._socket:
+            self._socket = None
+            direct.stop_reading()
 
 
 def payload_of(body: Body, field: str = "payload_json") -> Any:
@@ -296,50 +332,72 @@ class Connection(Channel):
 
     def __init__(self, url: str, on_job: Acceptor, *flags: str) -> None:
         command, pipe = [_program.find(), "connect", *flags], subprocess.PIPE
-        # In a session of its own, it still releases locks after Ctrl-C.
-        self._process = subprocess.Popen(
-            command,
-            stdin=pipe,
-            stdout=pipe,
-            stderr=pipe,
-            bufsize=0,
-            env=_program.environment(url),
-            start_new_session=True,
-        )
-        assert self._process.stdin and self._process.stdout and self._process.stderr
+        direct = self._direct = DirectSocket() if _direct.IS_SUPPORTED and GEVENT not in sys.modules else None
+        with direct.theirs if direct else contextlib.nullcontext():
+            # In a session of its own, it still releases locks after Ctrl-C.
+            self._process = subprocess.Popen(
+                command,
+                stdin=direct.theirs.fileno() if direct else pipe,
+                stdout=pipe,
+                stderr=pipe,
+                bufsize=0,
+                env=_program.environment(url),
+                start_new_session=True,
+            )
+        sink = direct or self._process.stdin
+        assert sink and self._process.stdout and self._process.stderr
+        self._close_sink = sink.close
         self._log = self._process.stderr
         self._log_tail = b""
         self._owner = os.getpid()
         self._log_has_ended = threading.Event()
         _cooperate(self._log.fileno())
         threading.Thread(target=self._forward_log, name="esker-log", daemon=True).start()
-        super().__init__(self._process.stdout.fileno(), self._process.stdin.fileno(), on_job)
+        super().__init__(self._process.stdout.fileno(), sink.fileno(), on_job)
+        if direct:
+            self._ask_for_direct_answers(direct)
 
     def is_open(self) -> bool:
         """After a serverless host has thawed this process, the reader may not have noticed the program's end yet."""
         return super().is_open() and self._process.poll() is None
 
     def close(self) -> None:
-        assert self._process.stdin and self._process.stdout
+        assert self._process.stdout
         with self._writing:
             self._sink = -1
-            self._process.stdin.close()
+            self.idle_sockets = []
+            if self._direct:
+                self._direct.stop_writing()
+            else:
+                self._close_sink()
         self._process.wait()
         self.has_ended.wait()
         self._log_has_ended.wait(LOG_TIMEOUT)
         self._process.stdout.close()
+        self._direct = None
 
     def disown(self) -> list[Receiver]:
         """Also closes the child's copies of the pipes, which would keep the process alive."""
         receivers = super().disown()
-        assert self._process.stdin and self._process.stdout
-        self._process.stdin.close()
+        assert self._process.stdout
+        self._close_sink()
         # gevent aborts if a descriptor is closed while a greenlet waits for it.
         if GEVENT not in sys.modules:
             self._process.stdout.close()
             self._log.close()
         self._process.returncode = 0
         return receivers
+
+    def _ask_for_direct_answers(self, direct: DirectSocket) -> None:
+        """`ESKER_PROGRAM` may name a release that has none."""
+
+        def receive(answer: Message) -> None:
+            self.receivers.pop("r0", None)
+            if answer == ("ok", {"value": True}):
+                self.idle_sockets.append(direct)
+
+        self.receivers["r0"] = receive
+        self.send("r0", ("direct", "{}"))
 
     def _forward_log(self) -> None:
         with self._log:

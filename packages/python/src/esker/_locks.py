@@ -27,13 +27,14 @@ class Lock:
     def is_held(self) -> bool:
         return not self._is_released and self._request.answers.empty()
 
-    def _release(self, write_lock: WriteLock) -> bool:
+    def _release(self, write_lock: WriteLock, *, blocks: bool) -> bool:
         """Begins the release, and returns whether to wait for its answer.
 
         It cannot finish while this process has a SQLite transaction open, as in `with db, app.lock(…)` (WORK-48).
         """
-        needs_answer = not (self._request.answers.empty() and write_lock.is_held_here())
-        self._request.close()
+        is_held = self._request.answers.empty()
+        needs_answer = not (is_held and write_lock.is_held_here())
+        self._request.close(blocks=blocks and is_held and needs_answer)
         return needs_answer
 
 
@@ -47,18 +48,17 @@ def is_under_lock() -> bool:
 
 def _caller() -> object:
     """The task or the thread. One that a lock's block has started may wait for that lock, unlike the block itself."""
-    try:
-        return asyncio.current_task()
-    except RuntimeError:
-        return threading.get_ident()
+    return asyncio.current_task() if asyncio._get_running_loop() else threading.get_ident()
 
 
 @contextlib.contextmanager
 def hold(channel: Channel, write_lock: WriteLock, name: str, ttl: Duration, timeout: Duration | None) -> Iterator[Lock]:
-    with _requesting(channel, name, ttl, timeout) as request:
+    # An interrupted run reads the answers of its locks itself.
+    blocks = current.get(None) is None
+    with _requesting(channel, name, ttl, timeout, blocks=blocks) as request:
         with _holding(name, request) as lock:
             yield lock
-        if lock._release(write_lock):
+        if lock._release(write_lock, blocks=blocks):
             _require_held(name, request)
 
 
@@ -78,14 +78,20 @@ async def ahold(
         await answered.acquire()
         with _holding(name, request) as lock:
             yield lock
-        if lock._release(write_lock):
+        if lock._release(write_lock, blocks=False):
             await answered.acquire()
             _require_held(name, request)
 
 
 @contextlib.contextmanager
 def _requesting(
-    channel: Channel, name: str, ttl: Duration, timeout: Duration | None, wake: Callable[[], None] = lambda: None
+    channel: Channel,
+    name: str,
+    ttl: Duration,
+    timeout: Duration | None,
+    wake: Callable[[], None] = lambda: None,
+    *,
+    blocks: bool = False,
 ) -> Iterator[Request]:
     enclosing = (lock for lock in _enclosing.get() if lock._name == name and lock._request.channel is channel)
     if timeout is None and any(lock.is_held and lock._holder == _caller() for lock in enclosing):
@@ -96,7 +102,8 @@ def _requesting(
         answers.put(answer)
         wake()
 
-    request = channel.open("lock", {"name": name, "ttl": plain(ttl), "seconds": plain(timeout)}, receive)
+    body = {"name": name, "ttl": plain(ttl), "seconds": plain(timeout)}
+    request = channel.open("lock", body, receive, blocks=blocks)
     request.answers = answers
     run = current.get(None)
     locks = run.locks if run else set()
