@@ -195,7 +195,7 @@ def test_work_52_a_batch_ends_with_the_event_that_brings_it_to_64_kib(on_sqlite)
             assert len(receive()[1]) == expected, sizes
 
 
-def test_work_52_python_asks_for_a_batch_only_when_it_has_no_event_left(on_sqlite, monkeypatch):
+def test_work_52_python_asks_for_the_batch_after_a_small_one_only_when_it_has_no_event_left(on_sqlite, monkeypatch):
     app, sent = on_sqlite.app, []
     app.publish_many("s", [1, 2])
     post = app._channel().post
@@ -215,6 +215,17 @@ def test_work_52_python_asks_for_a_batch_only_when_it_has_no_event_left(on_sqlit
         assert sent == ["subscribe", "more"]
 
     asyncio.run(read_two())
+
+
+def test_work_52_python_asks_for_one_batch_ahead_in_a_backlog(on_sqlite, monkeypatch):
+    app, sent = on_sqlite.app, []
+    app.publish_many("s", range(1000))
+    post = app._channel().post
+    monkeypatch.setattr(app._channel(), "post", lambda tag, message: [sent.append(message[0]), post(tag, message)])
+
+    events = app.subscribe("s")
+    assert (offsets(events, 256), sent.count("more")) == ([*range(1, 257)], 2)
+    assert (offsets(events, 744), sent.count("more")) == ([*range(257, 1001)], 5)
 
 
 def test_work_52_subscriptions_do_not_count_as_open_requests(on_sqlite):

@@ -48,6 +48,8 @@ class Arguments:
         self._wrapper_positions = sum(each.kind < Parameter.VAR_POSITIONAL for each in own)
         self._may_shift = any(map(_extends_arguments, self._wrappers))
         self._needs_positions = bool(_kinds(self._signature) & {Parameter.POSITIONAL_ONLY, Parameter.VAR_POSITIONAL})
+        self._fitting_shape: tuple[object, ...] = ()
+        """The number of positional arguments and the other names in the latest call. Checking a signature is slow."""
         self._converter = Converter(inner, self._signature) if convert else None
 
     def encode(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
@@ -57,8 +59,9 @@ class Arguments:
         if self._wrappers:
             self._signature.bind_partial(**dict.fromkeys(kwargs.keys() - self._wrapper_names))
             self._signature.bind_partial(*args[self._wrapper_positions :])
-        elif self._has_function:
+        elif self._has_function and (shape := (len(args), *kwargs)) != self._fitting_shape:
             self._signature.bind(*args, **kwargs)
+            self._fitting_shape = shape
         if args and not (self._needs_positions or (self._wrappers and self._hides_names(args, kwargs))):
             kwargs = dict(zip(self._signature.parameters, args, strict=False), **kwargs)
             args = ()

@@ -20,7 +20,15 @@ class Event:
 
 def event_of(fields: Body) -> Event:
     """Decodes an event whose payload has travelled as a string."""
-    return Event(fields["offset"], fields["key"], fields["created_at"], _payload_of(fields), fields["missed"])
+    # The constructor of a frozen class takes three times as long.
+    event = object.__new__(Event)
+    values = event.__dict__
+    values["offset"] = fields["offset"]
+    values["key"] = fields["key"]
+    values["created_at"] = fields["created_at"]
+    values["payload"] = _payload_of(fields)
+    values["missed"] = fields["missed"]
+    return event
 
 
 def _refuse(constant: str) -> NoReturn:

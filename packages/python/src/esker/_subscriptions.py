@@ -17,6 +17,8 @@ from ._options import Duration, seconds
 # Stands in for the last answer, which a closed subscription does not wait for.
 CLOSED: Message = ("ok", {"value": None})
 
+BACKLOG_EVENTS = 64
+
 _couriers = weakref.WeakValueDictionary[tuple[asyncio.AbstractEventLoop, Channel], Courier]()
 
 
@@ -31,7 +33,7 @@ def in_this_loop(channel: Channel, receiver: Receiver) -> Receiver:
 
 
 class _Cursor:
-    """The state of a subscription. It asks for a batch only when it has none, so a slow reader holds at most one."""
+    """The state of a subscription. It asks for at most one batch beyond its events, so a slow reader holds two."""
 
     def __init__(self, body: Body) -> None:
         self.events = deque[Body]()
@@ -63,6 +65,9 @@ class _Cursor:
         if isinstance(value, list):
             self.events.extend(value)
             self._has_asked = False
+            # This looks like a backlog, whose next batch the program can read meanwhile.
+            if len(value) >= BACKLOG_EVENTS:
+                self.ask()
             value = value[-1]["offset"]
         # The value is null if the program is about to end, and an error follows.
         if value is not None:
