@@ -130,6 +130,9 @@ pub struct ClaimRequest {
     pub queue: Name,
     /// The most jobs.
     pub count: usize,
+    /// The further jobs that the engine may claim *ahead* of free slots, after `count` others. The expiry of such a
+    /// claim costs no attempt, so an engine that cannot record this claims none (CQ-40).
+    pub ahead: usize,
     /// Jobs with a lower priority stay, because another queue has more urgent ones.
     pub min_priority: i64,
     /// Which last attempts may be claimed.
@@ -142,6 +145,7 @@ impl ClaimRequest {
         Self {
             queue,
             count,
+            ahead: 0,
             min_priority: i64::MIN,
             admission,
         }

@@ -145,6 +145,7 @@ impl ExchangeCall {
                 ClaimRequest {
                     queue,
                     count: 1,
+                    ahead: _,
                     min_priority: i64::MIN,
                     admission,
                 },

@@ -224,6 +224,7 @@ async fn cq_22_each_queue_has_its_own_bookmark_and_a_claim_keeps_to_its_lowest_p
         let requests = names.iter().zip(lowest).map(|(name, min_priority)| ClaimRequest {
             queue: name.clone(),
             count: 9,
+            ahead: 0,
             min_priority,
             admission: Admission::All,
         });

@@ -15,6 +15,7 @@
 mod alarms;
 mod claim_loop;
 mod claim_planner;
+mod lookahead;
 mod lost_claims;
 mod maintenance;
 mod slots;

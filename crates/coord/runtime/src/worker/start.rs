@@ -71,6 +71,8 @@ pub(super) struct Assignment {
     /// Set for a suspect, which waits for this token. It is cancelled when the dispatcher's other jobs have ended
     /// (CJ-21).
     pub(super) alone: Option<CancellationToken>,
+    /// Set for a job that was claimed ahead, which is released unless it has a slot when this is cancelled (CQ-40).
+    pub(super) ahead_until: Option<CancellationToken>,
 }
 
 /// Lets the claimed jobs of one dispatcher start.
@@ -139,6 +141,7 @@ impl StartGate {
                         () = pin!(stopping.cancelled().fuse()) => return None,
                         () = pin!(prefetch_is_outdated(assignment).fuse()) => return None,
                         slot = next_slot.fuse() => slot.ok()?,
+                        () = pin!(lookahead_is_over(assignment).fuse()) => return None,
                     }
                 }
             };
@@ -169,7 +172,9 @@ impl StartGate {
         // `taken` changes when some job of the queue was cancelled. A heartbeat renews the claim, and returns false if
         // the claim has ended.
         let may_be_cancelled = has_waited && assignment.taken.has_changed();
-        if may_be_cancelled && !job.handle.heartbeat(timeout_s).await.ok()? {
+        // The same signal follows a change of the settings, such as a pause, so a job that was claimed ahead goes back.
+        let is_ahead = assignment.ahead_until.is_some();
+        if may_be_cancelled && (is_ahead || !job.handle.heartbeat(timeout_s).await.ok()?) {
             return None;
         }
         (!stopping.is_cancelled()).then_some(permits)
@@ -236,6 +241,14 @@ async fn prefetch_is_outdated(assignment: &Assignment) {
         .filter(|_| assignment.alone.is_none())
     {
         Some(mut configured) => configured.changed().await,
+        None => pending().await,
+    }
+}
+
+/// Resolves when a job that was claimed ahead has waited long enough, and never for another job.
+async fn lookahead_is_over(assignment: &Assignment) {
+    match &assignment.ahead_until {
+        Some(is_over) => is_over.cancelled().await,
         None => pending().await,
     }
 }

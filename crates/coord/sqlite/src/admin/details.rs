@@ -48,7 +48,7 @@ macro_rules! facts {
 /// The facts of a live job. For a waiting job, the "holders" are up to ten jobs that have the slots which it needs.
 /// `json(iif(…))` turns an integer into a JSON boolean. The unary `+` keeps SQLite from choosing an index for the order.
 const LIVE_FACTS: &str = facts!(
-    "'in_journal', json(iif(in_journal, 'true', 'false')), 'sleeps_on', sleeps_on, 'crash', crash, \
+    "'in_journal', json(iif(in_journal, 'true', 'false')), 'sleeps_on', sleeps_on, 'crash', nullif(crash, 'ahead'), \
      'serial_holders', json(iif(waits, (SELECT json_group_array(job_id) FROM (SELECT job_id FROM esker_serial_holders \
         WHERE serial_key = k.serial_key AND key_space = k.key_space AND serial_limit = k.serial_limit \
         ORDER BY +job_id LIMIT 10)), NULL)), \

@@ -95,7 +95,7 @@ fn select(table: Table) -> &'static str {
             "SELECT {columns} FROM esker_job_reports WHERE job_id > :first AND {in_queue} ORDER BY job_id"
         }
         Table::Crashes => {
-            "SELECT {columns} FROM esker_jobs WHERE id > :first AND +queue_id = {queue} AND crash IS NOT NULL \
+            "SELECT {columns} FROM esker_jobs WHERE id > :first AND +queue_id = {queue} AND crash <> 'ahead' \
              ORDER BY id"
         }
         Table::IdempotencyKeys => {

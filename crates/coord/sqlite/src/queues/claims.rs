@@ -74,11 +74,12 @@ pub(crate) const EXPIRED_JOBS: &str = live_jobs_without_payload!(
     " AND expires_at <= ?2 AND (claim_expires_at IS NULL OR claim_expires_at < ?2) LIMIT ?3"
 );
 /// Makes a job with an expired claim claimable. It was due before its claim, so it stays due even if the clock was
-/// set back since.
+/// set back since. A job that was claimed ahead may not have started, and gets its attempt back (CQ-40).
 pub(crate) const MARK_CLAIM_EXPIRED: &str = concat!(
     "UPDATE esker_jobs SET state = ",
     state!(ExpiredClaim),
-    ", run_at = min(run_at, ?2) WHERE id = ?1"
+    ", run_at = min(run_at, ?2), attempts = max(attempts - (crash IS 'ahead'), 0), crash = nullif(crash, 'ahead') \
+     WHERE id = ?1"
 );
 /// Gives a job its last attempt back, and makes it a suspect (CJ-47).
 const SPARE: &str = "UPDATE esker_jobs SET attempts = max_attempts - 1, crash = 'worker' WHERE id = ?1";
@@ -105,9 +106,9 @@ pub(crate) const DUE: &str = live_jobs!(
     " AND priority = ?2 AND run_at <= ?3 AND (expires_at IS NULL OR expires_at > ?3) \
      AND (claim_expires_at IS NULL OR claim_expires_at < ?3) ORDER BY run_at, turn, id"
 );
-/// Marks a job as claimed.
+/// Marks a job as claimed. `?8` is true if it is claimed ahead.
 pub(crate) const CLAIM: &str = "UPDATE esker_jobs SET state = ?2, attempts = ?3, claim_expires_at = ?4, \
-     claimed_at = ?5, token = ?6, worker = ?7 WHERE id = ?1";
+     claimed_at = ?5, token = ?6, worker = ?7, crash = iif(?8, 'ahead', nullif(crash, 'ahead')) WHERE id = ?1";
 /// Frees a job's unique key, which has kept duplicates from being enqueued. `former_key` remembers it in case the
 /// worker gives the job back.
 const FREE_KEY: &str = "UPDATE esker_job_keys SET former_key = unique_key, unique_key = NULL \
@@ -198,13 +199,20 @@ pub(crate) fn claim(
     // `held` is the number of valid claims, which count against the concurrency limit. Their first deadline is not
     // needed.
     let (held, _) = settings::held(conn, id, &gate, now)?;
-    let allowed_count = gate.room(request.count, held, now);
+    let has_limits = gate.counts_claims() || gate.settings.concurrency.is_some();
+    let ahead = if has_limits { 0 } else { request.ahead };
+    let allowed_count = gate.room(request.count.saturating_add(ahead), held, now);
     // In a fair queue, the jobs that have just gained a slot go behind those that were ready before.
     if allowed_count > 0 && gate.settings.fair {
         settings::assign_round(conn, id, &gate, now)?;
     }
 
     let (mut claimed, crashes) = due(conn, id, queue, allowed_count, now)?;
+    let plain = claimed
+        .iter()
+        .take_while(|job| is_plain_first_attempt(job))
+        .count();
+    claimed.truncate(plain.max(request.count));
     // The request may end the claim early at a `risky` job: a suspect, or a last attempt that the worker does not want.
     // `isolate` is the queue's setting that lets suspects run alone.
     let (count, risky) = request.select(claimed.iter().zip(crashes), gate.settings.isolate);
@@ -226,7 +234,7 @@ pub(crate) fn claim(
     }
 
     let mut mark = conn.prepare_cached(CLAIM)?;
-    for job in &mut claimed {
+    for (position, job) in claimed.iter_mut().enumerate() {
         job.state = JobState::Processing;
         job.attempts += 1;
         job.worker = Some(worker.clone());
@@ -240,7 +248,8 @@ pub(crate) fn claim(
             deadline,
             now,
             token,
-            worker.as_str()
+            worker.as_str(),
+            position >= request.count
         ])?;
     }
 
@@ -253,6 +262,15 @@ pub(crate) fn claim(
         conn.prepare_cached(MARK_ALONE)?.execute([suspect])?;
     }
     Ok(reply)
+}
+
+/// Returns `true` if a claim that has this job may go on to claim ahead (CQ-40). An expired claim rules that out, so
+/// a job that kills its worker gets only one attempt back.
+fn is_plain_first_attempt(job: &Job) -> bool {
+    let is_first_of_several =
+        job.attempts == 0 && job.claim_expires_at.is_none() && job.options.max_attempts > 1;
+    let has_key = job.tenant.is_some() || job.serial_key.is_some() || job.unique_key.is_some();
+    is_first_of_several && !has_key && job.expires_at.is_none()
 }
 
 /// Handles expired claims and expired jobs, and returns the jobs that have died. A job with an expired claim becomes

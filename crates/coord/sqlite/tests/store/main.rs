@@ -5,6 +5,7 @@
     reason = "the names of tests document them, and tests fail by panicking"
 )]
 
+mod claims_ahead;
 mod costs;
 mod counters;
 mod idempotency;

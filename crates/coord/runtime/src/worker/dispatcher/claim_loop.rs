@@ -23,15 +23,7 @@
 //! To keep all workers from answering each wake, some *stand by* and leave it to the one that is *on duty*. A worker on
 //! duty that cannot claim must *hand over*, which wakes the other workers again (`standby.rs`).
 //!
-//! # Suspects
-//!
-//! A job has a limited number of attempts, and a job that crashes its process also costs the jobs beside it an attempt.
-//! So a job whose last attempt follows a crash, a *suspect*, runs alone (CJ-21). *Permits* of a semaphore keep it apart
-//! from the last attempts of all dispatchers in this process: a last attempt holds one permit, and a suspect holds all.
-//!
-//! A claim takes jobs in order, and its `Admission` says where it stops: before the first last attempt
-//! (`NoLastAttempts`), before the first suspect (`NoSuspects`), after that suspect (`UpToSuspect`), or nowhere (`All`).
-//! The reply reports the job at which the claim has stopped as `risky`.
+//! A job whose last attempt follows a crash is a *suspect*, and runs alone (`claim_loop/suspects.rs`).
 //!
 //! # Invariants
 //!
@@ -41,6 +33,8 @@
 //! - Each claimed job occupies a slot before the dispatcher receives it.
 //! - A suspect starts only after the dispatcher's other jobs have ended. Nothing is claimed while it runs.
 //! - When the loop ends for any reason, the dispatcher stops.
+
+mod suspects;
 
 use std::{
     future::poll_fn,
@@ -56,10 +50,12 @@ use futures_util::future::{Either, select, try_join};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use self::suspects::Suspect;
 use super::{
     ClaimedJob, Dispatcher,
     alarms::{self, Alarm, Alarms},
     claim_planner::{ClaimPlanner, QueueQuota, Readiness},
+    lookahead::Lookahead,
     lost_claims::UnansweredClaim,
     maintenance,
     slots::Slots,
@@ -68,20 +64,16 @@ use super::{
 };
 use crate::{
     Admission, BoxFuture, ClaimReply, ClaimRequest, Error, Exchange, JobHandle, NextTime, Outcome, QueuePoll,
-    Result, RiskyJob, channels,
+    Result, channels,
     queues::queue::new_token,
     worker::{
-        isolation::{self, Permits},
-        start::Assignment,
+        isolation::Permits,
+        start::{Assignment, Placement},
     },
 };
 
 /// If the next job is further away than this, the worker checks whether the clock was set back.
 const LONG_WAIT: Duration = Duration::from_mins(1);
-
-/// How long a dispatcher leaves a suspect unclaimed while its own jobs end. Meanwhile, the suspect holds up
-/// the queue's other workers too.
-const SUSPECT_WAIT: Duration = Duration::from_secs(5);
 
 /// Claims jobs and sends them to `jobs`, until the dispatcher stops or an error is not transient.
 pub(super) fn run(
@@ -110,6 +102,8 @@ pub(super) fn run(
             standby,
             planner: ClaimPlanner::new(dispatcher.queues.len(), dispatcher.engine.longest_turn()),
             histories: vec![QueueHistory::default(); dispatcher.queues.len()],
+            lookahead: Lookahead::default(),
+            has_new_jobs: false,
             is_waiting: false,
             last_attempts_wait_until: None,
         };
@@ -170,6 +164,19 @@ async fn back_off(dispatcher: &Dispatcher, error: Error, backoff: &mut Backoff) 
     Ok(())
 }
 
+/// Yields until claimed jobs have been started, and then sent to their processes. A poll would delay them.
+async fn let_handlers_start() {
+    let mut turns = 0..2;
+    poll_fn(|cx| match turns.next() {
+        Some(_) => {
+            cx.waker().wake_by_ref();
+            Poll::Pending
+        }
+        None => Poll::Ready(()),
+    })
+    .await;
+}
+
 /// What earlier claims and polls have shown about a queue.
 #[derive(Clone, Default)]
 struct QueueHistory {
@@ -186,14 +193,6 @@ struct QueueHistory {
     unused_places: UnusedPlaces,
 }
 
-/// A job that a claim has met, and that must run alone.
-struct Suspect {
-    queue: usize,
-    job: RiskyJob,
-    /// If the job is claimed already, it waits to start until this token is cancelled.
-    start: CancellationToken,
-}
-
 /// The state that the loop keeps between its steps.
 struct ClaimLoop<'d> {
     dispatcher: &'d Dispatcher,
@@ -206,6 +205,9 @@ struct ClaimLoop<'d> {
     planner: ClaimPlanner,
     /// One entry for each queue.
     histories: Vec<QueueHistory>,
+    lookahead: Lookahead,
+    /// True if the latest claim has got jobs, which may not have reached their handlers yet.
+    has_new_jobs: bool,
     /// True if nothing can be claimed before the next alarm or free slot.
     is_waiting: bool,
     /// While another dispatcher's suspect holds the permits, this loop claims no last attempts. From this time on, it
@@ -228,6 +230,9 @@ impl ClaimLoop<'_> {
             .candidates()
             .any(|(queue, _)| self.free_slots(queue) > 0);
         if has_free_slots {
+            if take(&mut self.has_new_jobs) && !self.planner.to_poll().is_empty() {
+                let_handlers_start().await;
+            }
             // Wait briefly for more short jobs to finish, so that they share one commit.
             self.slots.gather().await;
             stopping
@@ -259,6 +264,7 @@ impl ClaimLoop<'_> {
                 self.standby.hand_over(queue);
             }
         }
+        self.lookahead.finish(&mut self.slots).await;
         Ok(has_free_slots)
     }
 
@@ -432,32 +438,6 @@ impl ClaimLoop<'_> {
         }
     }
 
-    /// Claims the jobs that may start beside the running ones. Returns the suspect at which a claim has stopped, if
-    /// any.
-    async fn claim(&mut self, quotas: &[QueueQuota]) -> Result<Option<Suspect>> {
-        if !self.dispatcher.isolates {
-            return self.exchange(quotas, Admission::All, None).await;
-        }
-        // Any claimed job may be a last attempt, so reserve a permit for each. This fails while a suspect of another
-        // dispatcher runs or waits.
-        let permits = isolation::try_reserve(quotas.iter().map(|quota| quota.count).sum());
-        if permits.is_some() {
-            self.last_attempts_wait_until = None;
-        }
-
-        // Without permits, leave last attempts in the queue, but only for a limited time. The other dispatcher's
-        // suspect may itself be waiting for one of those jobs.
-        let has_waited = self
-            .last_attempts_wait_until
-            .is_some_and(|end| Instant::now() >= end);
-        let admission = if permits.is_some() || has_waited {
-            Admission::NoSuspects
-        } else {
-            Admission::NoLastAttempts
-        };
-        self.exchange(quotas, admission, permits).await
-    }
-
     /// Acknowledges the finished jobs and claims new ones in one commit. Each job on its last attempt gets
     /// one of the permits.
     ///
@@ -486,11 +466,13 @@ impl ClaimLoop<'_> {
         // Subscribe before the claim, so that its jobs miss no signal. `taken` fires when a claimed job may have been
         // cancelled, and `configured` when the queue's settings have changed.
         let mut receivers = Vec::new();
+        let ahead = self.jobs_ahead(quotas, admission);
         for quota in quotas {
             let queue = &queues[quota.queue];
             exchange.claims.push(ClaimRequest {
                 queue: queue.name.clone(),
                 count: quota.count,
+                ahead,
                 min_priority: quota.min_priority,
                 admission,
             });
@@ -519,7 +501,8 @@ impl ClaimLoop<'_> {
         self.slots.begin_batch(asked.elapsed());
         // If the claim has replaced finished jobs, adapt the size of later quotas to how well the first was filled.
         if !reply.acked.is_empty() && !quotas.is_empty() {
-            self.planner.resize(quotas[0].count, reply.claims[0].jobs.len());
+            self.planner
+                .resize(quotas[0].count, reply.claims[0].jobs.len().min(quotas[0].count));
         }
         self.note_claims(quotas, &reply.claims);
 
@@ -530,7 +513,7 @@ impl ClaimLoop<'_> {
         for ((quota, reply), (taken, configured)) in quotas.iter().zip(reply.claims).zip(receivers) {
             // A claim also marks jobs as dead, such as those without attempts left. The dispatcher reports them.
             self.dispatcher.deaths.add(reply.dead);
-            for claimed in reply.jobs {
+            for (position, claimed) in reply.jobs.into_iter().enumerate() {
                 let is_last = claimed.job.attempts >= claimed.job.options.max_attempts;
                 jobs.push(ClaimedJob {
                     handle: JobHandle::new(engine.clone(), claimed, worker.clone(), asked),
@@ -545,6 +528,7 @@ impl ClaimLoop<'_> {
                         taken: taken.clone(),
                         configured: configured.clone(),
                         alone: None,
+                        ahead_until: (position >= quota.count).then(|| self.lookahead.begin_wait()),
                     },
                 });
             }
@@ -568,10 +552,25 @@ impl ClaimLoop<'_> {
             }
         }
 
-        if !jobs.is_empty() && self.jobs.send(jobs).is_err() {
+        self.has_new_jobs = !jobs.is_empty();
+        if self.has_new_jobs && self.jobs.send(jobs).is_err() {
             unreachable!("jobs are received until this sender is dropped")
         }
         Ok(suspect)
+    }
+
+    /// The number of jobs to claim ahead. Beside another queue's claim, they could take the slots of its jobs.
+    fn jobs_ahead(&mut self, quotas: &[QueueQuota], admission: Admission) -> usize {
+        let [quota] = quotas else { return 0 };
+        let is_allowed = self.dispatcher.gate.placement == Placement::SingleJobProcesses
+            && !self.dispatcher.queues[quota.queue].may_prefetch()
+            && admission != Admission::UpToSuspect
+            && !self.planner.is_queue_starving();
+        if is_allowed {
+            self.lookahead.plan(self.slots.slowest())
+        } else {
+            0
+        }
     }
 
     /// Records claims that have failed but may have committed, so that `lost_claims` finds and releases their jobs.
@@ -624,54 +623,5 @@ impl ClaimLoop<'_> {
                 history.empty_claim = reply.jobs.is_empty().then_some(quota.min_priority);
             }
         }
-    }
-
-    /// Runs a suspect alone, and claims nothing else until its end (CJ-21).
-    async fn isolate(&mut self, mut suspect: Suspect) -> Result<()> {
-        let stopping = &self.dispatcher.stopping;
-        // Wait a limited time for the other jobs to end, and then for all permits. A suspect that is already claimed
-        // occupies one slot itself.
-        let preparing = async {
-            select(
-                pin!(self.slots.drain_to(suspect.job.is_claimed.into())),
-                pin!(sleep(SUSPECT_WAIT)),
-            )
-            .await;
-            self.slots
-                .pause_for(isolation::reserve_all(suspect.job.longest_wait()))
-                .await
-        };
-        // `permits` is `None` if the wait for them has timed out. The suspect then runs without them.
-        let Some(mut permits) = stopping
-            .run_until_cancelled(preparing)
-            .await
-            .filter(|_| !stopping.is_cancelled())
-        else {
-            return Ok(());
-        };
-
-        if !suspect.job.is_claimed {
-            // Claim up to and including the suspect. More urgent jobs may have got in front of it, or another worker
-            // may have taken it.
-            let count = self.free_slots(suspect.queue).max(1);
-            let quota = QueueQuota {
-                count,
-                ..QueueQuota::first_job(suspect.queue)
-            };
-            let own_permits = permits.as_mut().and_then(|permits| permits.split(count));
-            match self
-                .exchange(&[quota], Admission::UpToSuspect, own_permits)
-                .await?
-            {
-                Some(claimed) => suspect = claimed,
-                None => return Ok(()),
-            }
-        }
-
-        // The one slot that stays occupied is the suspect's. Cancelling the token lets it start.
-        self.slots.drain_to(1).await;
-        suspect.start.cancel();
-        self.slots.drain_to(0).await;
-        Ok(())
     }
 }

@@ -91,11 +91,16 @@ impl ClaimPlanner {
         (0..self.queues.len()).filter(needs_poll).collect()
     }
 
+    /// Returns `true` if the next claim is for one job of the queue that has waited longest.
+    pub(super) fn is_queue_starving(&self) -> bool {
+        self.overtakes + 1 >= STARVATION_CLAIMS
+    }
+
     /// Divides the free slots. `free_slots` gives the number of jobs that a queue could claim by itself.
     pub(super) fn plan(&self, free_slots: impl Fn(usize) -> usize) -> Vec<QueueQuota> {
         let candidates = self.candidates();
         // Prevent starvation: claim only one job, from the queue that has waited longest.
-        if self.overtakes + 1 >= STARVATION_CLAIMS {
+        if self.is_queue_starving() {
             let longest_waiting = candidates.take(1).filter(|(queue, _)| free_slots(*queue) > 0);
             return longest_waiting
                 .map(|(queue, _)| QueueQuota::first_job(queue))

@@ -124,6 +124,24 @@ impl Slots {
         .await;
     }
 
+    /// Waits until fewer jobs are unfinished than can run.
+    pub(super) async fn wait_for_free_slot(&mut self) {
+        poll_fn(|cx| {
+            while self.receive(cx) {}
+            if self.running() < self.capacity {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
+        })
+        .await;
+    }
+
+    /// The longest time from a claim to the end of its job, among the finished jobs.
+    pub(super) fn slowest(&self) -> Option<Duration> {
+        self.acks.iter().map(|ack| ack.duration).max()
+    }
+
     /// The number of claimed jobs that have not finished.
     pub(super) fn running(&self) -> usize {
         self.held - self.acks.len()
