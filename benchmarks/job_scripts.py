@@ -26,8 +26,9 @@ from job_stores import Store
 
 FOLDER = harness.ROOT / "benchmarks/contenders"
 TOOLS = harness.ROOT / "target/contenders"
-# These variables override a library's settings, and could point it at a real store.
-OVERRIDES = ("CELERY_", "DBOS_", "GRAPHILE_", "DATABASE_URL")
+# These variables override a library's settings, and could point it at a real store. With the last, each process would
+# compile Esker's package again, whereas pip has compiled the others.
+OVERRIDES = ("CELERY_", "DBOS_", "GRAPHILE_", "DATABASE_URL", "PYTHONDONTWRITEBYTECODE")
 ENVIRONMENT = {name: value for name, value in harness.ENVIRONMENT.items() if not name.startswith(OVERRIDES)}
 
 

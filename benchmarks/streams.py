@@ -93,7 +93,7 @@ def measure(contender: Contender, workload: str, store: Store, seconds: float) -
 
 def describe(program: Path, folder: Path) -> str:
     esker = harness.run(program, "--version").split()[1]
-    honker = re.findall(r"honker==(.*)", (FOLDER / "requirements.txt").read_text())[0]
+    honker = re.findall(r"Version: (.*)", harness.run(TOOLS / "bin/pip", "show", "honker"))[0]
     redis = re.findall(r"v=(\S+)", harness.run("redis-server", "--version"))[0]
     versions = f"Esker {esker}, honker {honker}, Redis {redis} and PostgreSQL {harness.postgres_version()}"
     return f"{versions} ran on {harness.describe_machine(folder)}."

@@ -28,7 +28,8 @@ task: esker.Task[..., Any]
 if WORKLOAD == "work-batch":
     task = app.task(name="jobs", prefetch=BATCH)(handle_concurrently)
 else:
-    task = app.task(name="jobs")(handle)
+    # With several attempts, the worker would claim these short jobs many at a time.
+    task = app.task(name="jobs", max_attempts=1 if WORKLOAD == "work" else 3)(handle)
 
 
 def connect() -> Any:
