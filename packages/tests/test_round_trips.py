@@ -9,7 +9,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -108,14 +108,15 @@ def test_work_81_without_a_socket_each_answer_takes_the_usual_way(on_sqlite: Wor
     assert done.stdout == 'r1 {"ok":{"value":false}}\n'
 
 
-def test_work_81_a_lone_call_from_python_does_not_wake_its_reader(world: World) -> None:
+def test_work_81_a_lone_call_from_python_does_not_wake_its_reader_unlike_one_beside_a_lock(world: World) -> None:
     app = with_direct_answers(world)
     chunks = app._channel()._chunks
     app.publish("s", "x" * MIB)
     assert len(app.read("s")[0].payload) == MIB
     with app.lock("a"):
+        assert app._channel()._chunks == chunks
         app.queue("q").enqueue()
-    assert app._channel()._chunks == chunks
+    assert app._channel()._chunks == chunks + 1
 
 
 def wait_with_handler(app: esker.App, handler: Callable[[], object]) -> list[esker.Event]:
@@ -143,15 +144,17 @@ def test_work_81_a_signal_handler_can_make_calls_and_close_the_app_during_a_call
 
 def test_work_81_an_interrupted_call_leaves_no_answer_for_the_next(on_sqlite: World) -> None:
     app = with_direct_answers(on_sqlite)
+    locks: list[esker.Lock] = []
 
     def publish_and_interrupt() -> None:
+        locks.append(held.enter_context(app.lock("a")))
         app.publish("s", "x" * MIB)
         raise KeyboardInterrupt
 
-    with app.lock("a") as lock:
+    with ExitStack() as held:
         with pytest.raises(KeyboardInterrupt):
             wait_with_handler(app, publish_and_interrupt)
-        assert [app.publish("s", 1), len(app.read("s")), lock.is_held] == [2, 2, True]
+        assert [app.publish("s", 1), len(app.read("s")), locks[0].is_held] == [2, 2, True]
 
 
 def test_db_80_the_program_writes_on_its_own_thread_only_for_its_one_open_request(on_sqlite: World) -> None:

@@ -278,9 +278,12 @@ class Request:
         self.answers: queue.SimpleQueue[Message] = queue.SimpleQueue()
 
     def send(self, message: Outgoing, blocks: bool) -> None:
-        """If the caller `blocks` for the answer, it gets the socket for direct answers, unless another call has that."""
+        """If the caller `blocks` for the answer, and no other request is open, that answer is direct.
+
+        Concurrent callers are faster with the reader, which gets all answers of a commit at once.
+        """
         tag = self.tag
-        if blocks and self.channel.idle_sockets and GEVENT not in sys.modules:
+        if blocks and len(self.channel.receivers) == 1 and self.channel.idle_sockets and GEVENT not in sys.modules:
             try:
                 self._socket = self.channel.idle_sockets.pop()
                 tag = f"d{tag[1:]}"
