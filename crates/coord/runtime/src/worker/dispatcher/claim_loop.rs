@@ -45,7 +45,7 @@ use std::{
     time::Duration,
 };
 
-use esker_db_api::{Backoff, Instant, sleep};
+use esker_db_api::{Backoff, Instant};
 use futures_util::future::{Either, select, try_join};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
