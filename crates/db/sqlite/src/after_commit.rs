@@ -1,7 +1,5 @@
 //! The work that the writes of one transaction leave for its commit: hooks and wakes.
 //!
-//! Several writes share one transaction, each in its own savepoint. A *hook* is a closure that a write registers to run
-//! after the commit. A *wake* is a hint to the listeners of a channel to read the database again. It carries no data.
 //! When a write is undone, its hooks and wakes are dropped with it.
 
 use std::{
@@ -33,14 +31,23 @@ pub(crate) struct AfterCommit {
     pub(crate) shared: HashMap<TypeId, Rc<dyn Any>>,
 }
 
+/// The numbers of hooks and wakes at the start of a savepoint.
+#[derive(Clone, Copy)]
+pub(crate) struct AfterCommitLen {
+    hooks: usize,
+    wakes: usize,
+}
+
 impl AfterCommit {
-    /// The numbers of hooks and wakes so far, for [`truncate`](Self::truncate).
-    pub(crate) fn len(&self) -> (usize, usize) {
-        (self.hooks.len(), self.wakes.len())
+    pub(crate) fn len(&self) -> AfterCommitLen {
+        AfterCommitLen {
+            hooks: self.hooks.len(),
+            wakes: self.wakes.len(),
+        }
     }
 
-    /// Drops the hooks and wakes that were added since [`len`](Self::len) returned these numbers.
-    pub(crate) fn truncate(&mut self, (hooks, wakes): (usize, usize)) {
+    /// Drops the hooks and wakes that were added since.
+    pub(crate) fn truncate(&mut self, AfterCommitLen { hooks, wakes }: AfterCommitLen) {
         self.hooks.truncate(hooks);
         self.wakes.truncate(wakes);
     }

@@ -1,8 +1,7 @@
 //! Online backups: copies of one snapshot, made while others write (DB-06).
 //!
 //! A restored backup lacks the later commits, whose offsets and ids clients may have seen. Two signs reveal a backup:
-//! its *epoch*, the random number that identifies a store, is retired, and a *mark* of two bytes follows its last page.
-//! The first open for writing then makes the store's counters *jump* past the lost values.
+//! its [`epoch`] is retired, and it has a [`mark`] of two bytes.
 //!
 //! # Invariants
 //!
@@ -26,10 +25,10 @@ use rusqlite::{
 use crate::{
     Error, Options,
     busy_timeout::LOCK_POLL,
+    connection::{Location, open_reader, page_size},
     epoch,
     files::{index_path, log_path},
     integrity,
-    open::{Location, open_reader, page_size},
     pairing::mark,
     path_check,
     scrub::Scrubber,

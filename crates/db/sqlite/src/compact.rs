@@ -6,10 +6,8 @@
 //!    which holds the write lock throughout and needs disk space for a second copy.
 //! 2. `PRAGMA incremental_vacuum` moves the last pages into free ones and truncates the file. Each write handles a
 //!    slice of the pages, so other writes run in between.
-//! 3. The unused bytes within the remaining pages are overwritten (`scrub.rs`), and the write-ahead log is emptied.
-//!
-//! *Scrubbing* is that overwriting. The *log* is the write-ahead log, and a *checkpoint* copies its pages to the
-//! database file. A read of an old snapshot keeps a checkpoint from completing, and so delays the scrubbing.
+//! 3. *Scrubbing* overwrites the unused bytes within the remaining pages (`scrub.rs`), and the log is emptied. A read
+//!    of an old snapshot keeps a checkpoint from completing, and so delays this step.
 
 use std::{
     fs::OpenOptions,
@@ -21,8 +19,9 @@ use rusqlite::{Connection, OpenFlags, wal::CheckpointMode};
 use tokio::sync::oneshot;
 
 use crate::{
-    Database, Error, Savepoint, Snapshot, checkpoint, integrity,
-    open::{connect, page_size},
+    Database, Error, Savepoint, Snapshot, checkpoint,
+    connection::{connect, page_size},
+    integrity,
     savepoint::write_header,
     scrub::Scrubber,
     shared::Shared,
@@ -182,9 +181,8 @@ fn scrub_file(shared: &Shared) -> Result<bool, Error> {
         };
 
         locker.execute_batch("BEGIN IMMEDIATE")?;
-        // Fail if the store's files were replaced or removed since they were opened.
         shared.check_files()?;
-        // `copy_log` returns `true` if the checkpoint was complete. Otherwise this slice is tried again.
+        // After an incomplete checkpoint, this slice is tried again.
         if shared.copy_log(&copier) {
             next = None;
             // Each slice reads the file's header anew, because writes may have changed the number of pages. The result

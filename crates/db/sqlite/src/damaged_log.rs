@@ -1,11 +1,8 @@
 //! Finds commits that SQLite has ignored when it recovered the write-ahead log (DB-25).
 //!
-//! Recovery ends silently at the first frame with a wrong checksum. The later frames still have the log's *salt*: a
-//! random number in its header, which distinguishes its frames from those that an earlier log has left in the file.
-//!
-//! The log is a header followed by *frames*, each of which is a frame header and one page. *Recovery* is SQLite's
-//! reading of the log when the first connection opens the file. The format is that of
-//! <https://sqlite.org/fileformat2.html#walformat>.
+//! When the first connection opens the file, SQLite's recovery reads the log, and ends silently at the first frame with
+//! a wrong checksum. The later frames still have the log's salt, which distinguishes them from those that an earlier
+//! log has left in the file. The format is that of <https://sqlite.org/fileformat2.html#walformat>.
 
 use std::{
     fs::File,
@@ -15,12 +12,10 @@ use std::{
 
 use rusqlite::Connection;
 
-use crate::{files::log_path, open::page_size};
+use crate::{connection::page_size, files::log_path};
 
-/// The size of the log's header, in bytes.
-const LOG_HEADER: u64 = 32;
-/// The size of a frame's header, in bytes.
-const FRAME_HEADER: usize = 24;
+const LOG_HEADER_BYTES: u64 = 32;
+const FRAME_HEADER_BYTES: usize = 24;
 
 /// Returns `true` if several commits follow the recovered frames. One such commit proves no damage, because a crash can
 /// leave the last commit partly written. If the check fails, the result is `false`.
@@ -52,14 +47,14 @@ fn salt_of(log: &mut File) -> io::Result<u64> {
 /// Counts the commits with this salt that follow the log's first `frames` frames.
 fn commits_after(log: &mut File, salt: u64, frames: u64, page_size: u64) -> usize {
     let header = |frame: u64| {
-        let mut header = [0; FRAME_HEADER];
-        let offset = LOG_HEADER + frame * (FRAME_HEADER as u64 + page_size);
+        let mut header = [0; FRAME_HEADER_BYTES];
+        let offset = LOG_HEADER_BYTES + frame * (FRAME_HEADER_BYTES as u64 + page_size);
         log.seek(SeekFrom::Start(offset)).ok()?;
         log.read_exact(&mut header).ok().map(|()| header)
     };
 
     // Only the last frame of a commit has the database's size in bytes 4 to 8.
-    let is_commit = |header: &[u8; FRAME_HEADER]| {
+    let is_commit = |header: &[u8; FRAME_HEADER_BYTES]| {
         // The frame's salt is in bytes 8 to 16.
         let frame_salt = u64::from_be_bytes(header.as_chunks().0[1]);
         // The damage may be a flipped bit in the salt of the log's header.

@@ -1,11 +1,4 @@
 //! [`Database`], the handle on one SQLite file, and the calls on it that only Esker's own crates use.
-//!
-//! A handle has one *writer* thread, which runs queued writes together in one transaction (a *group commit*), and a
-//! pool of *readers*. A *held transaction* occupies the writer across several calls. The *log* is SQLite's write-ahead
-//! log, a *checkpoint* copies it to the database file, and a *flush* is an `fsync`.
-//!
-//! A *wake* is a hint to the listeners of a channel to read the database again. It carries no data. Wakes are also
-//! stored as numbered rows, from which the *watcher* thread learns of other processes' commits.
 
 use std::{
     fmt,
@@ -32,8 +25,7 @@ use crate::{
     write::{CommitMode, new_write, write},
 };
 
-/// The time budget of a read that looks at one row.
-const READ_ROW: Duration = Duration::from_secs(10);
+const ROW_READ_BUDGET: Duration = Duration::from_secs(10);
 
 /// A handle on one database file. Clones share it.
 ///
@@ -142,11 +134,11 @@ impl Database {
     pub async fn listen(&self, channel: Channel) -> Result<WakeReceiver, Error> {
         self.handle.check_process()?;
         let shared = &self.handle.shared;
-        shared.check_intact()?;
+        shared.check_no_fault()?;
         watcher::start(shared).await?;
         // The watcher may not have read the newest wakes yet. With the number of the last one, the receiver can skip
         // them.
-        let newest = self.read(READ_ROW, |snapshot| {
+        let newest = self.read(ROW_READ_BUDGET, |snapshot| {
             Ok::<_, Error>(wakes::newest(snapshot.connection())?)
         });
         let newest = newest.await?;
@@ -166,7 +158,7 @@ impl Database {
     pub async fn epoch(&self) -> Result<u64, Error> {
         let read = |snapshot: &mut Snapshot<'_>| Ok::<_, Error>(epoch::read(snapshot.connection())?);
         loop {
-            if let Some(epoch) = self.read(READ_ROW, read).await? {
+            if let Some(epoch) = self.read(ROW_READ_BUDGET, read).await? {
                 return Ok(epoch);
             }
 
@@ -247,7 +239,7 @@ impl Database {
     /// could not be flushed, or this process is a fork of the one that opened the file.
     pub fn is_closed(&self) -> bool {
         let shared = self.shared();
-        shared.writes.is_closed() || shared.check_intact().is_err() || self.handle.check_process().is_err()
+        shared.writes.is_closed() || shared.check_no_fault().is_err() || self.handle.check_process().is_err()
     }
 
     /// The counters since the open, and the lengths of the queues.
@@ -292,7 +284,7 @@ pub fn try_read<T: Send + 'static>(
 ) -> Option<Result<T, Error>> {
     database.handle.check_process().ok()?;
     let shared = database.shared();
-    let (read, mut answer) = read(READ_ROW, work);
+    let (read, mut answer) = read(ROW_READ_BUDGET, work);
     shared.readers.run_here(shared, read).ok()?;
     answer.try_recv().ok()
 }

@@ -1,9 +1,4 @@
 //! The errors of a handle, and whether the failed work was undone.
-//!
-//! A *handle* is an open `Database` with its clones. A *store* is the database file with its write-ahead log (`-wal`)
-//! and the log's index (`-shm`). Reads and writes are closures that the handle's threads run, and several writes share
-//! one commit. A *component* is a part of Esker with its own tables, such as events or coordination. A *held
-//! transaction* is one that an application keeps open across several calls.
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 

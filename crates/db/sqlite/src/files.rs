@@ -21,8 +21,7 @@ use crate::{
 pub(crate) struct Files {
     /// The database file, its log and the log's index, in that order, as far as they exist.
     list: Vec<TrackedFile>,
-    /// The database file had the mark of a backup when it was opened. A *mark* is a few bytes after the file's last
-    /// page, so the file's size reveals it. Their number tells a backup from a file that needs its log.
+    /// The database file had the [`mark`] of a backup when it was opened.
     was_backup: bool,
 }
 

@@ -1,9 +1,8 @@
 //! The flusher makes commits durable on a thread of its own.
 //!
-//! The *writer* is the thread that runs all write transactions of a *handle*, which is one open `Database`. The *log*
-//! is SQLite's write-ahead log. Callers are answered once their commit is on the disk, and the writer continues in the
-//! meantime. While writes come one at a time, the writer has nothing to continue with. It then flushes the log itself,
-//! which saves two context switches for each write.
+//! Callers are answered once their commit is on the disk, and the writer continues in the meantime. While writes come
+//! one at a time, the writer has nothing to continue with. It then flushes the log itself, which saves two context
+//! switches for each write.
 //!
 //! With `synchronous = NORMAL`, SQLite commits into the write-ahead log without a flush. It flushes only
 //! around a checkpoint. The flusher adds one `fdatasync` of the log for all commits that wait for one. After
@@ -31,7 +30,7 @@ use tokio::sync::watch;
 use crate::{Error, files::log_path, filesystem, shared::Shared, system};
 
 /// The most commits that can wait for a flush. The writer waits when there are more.
-const MOST_WAITING: usize = 64;
+const MAX_WAITING_COMMITS: usize = 64;
 
 /// Called with the result of the flush.
 type Callback = Box<dyn FnOnce(Result<(), Error>) + Send>;
@@ -43,8 +42,8 @@ type SharedFlush = Arc<Mutex<dyn FnMut() -> Result<(), Error> + Send>>;
 /// ticket. A flush covers the tickets that were taken before it began.
 #[derive(Default)]
 pub(crate) struct Flushes {
-    /// The last ticket that was taken. Tickets count up from 1.
-    tickets: AtomicU64,
+    /// Tickets count up from 1.
+    last_ticket: AtomicU64,
     /// The highest ticket that a flush has covered.
     covered: watch::Sender<u64>,
     /// The thread's queue and the number of entries in it. Empty if the handle flushes nothing.
@@ -54,7 +53,7 @@ pub(crate) struct Flushes {
 impl Flushes {
     /// Takes the next ticket. Call this for each commit that needs a flush, before anybody is told of that commit.
     pub(crate) fn take_ticket(&self) -> u64 {
-        self.tickets.fetch_add(1, SeqCst) + 1
+        self.last_ticket.fetch_add(1, SeqCst) + 1
     }
 
     /// Resolves after a flush of all commits so far, whether or not it succeeds. `only_own` says that the caller waits
@@ -65,7 +64,7 @@ impl Flushes {
         };
 
         let ticket = if only_own {
-            self.tickets.load(SeqCst)
+            self.last_ticket.load(SeqCst)
         } else {
             let sender = sender.upgrade().ok_or(Error::Closed)?;
             let ticket = self.take_ticket();
@@ -101,14 +100,13 @@ impl Flusher {
         let log = log_path(&shared.location.path);
         let file = system::open_for_flush(&log).map_err(|error| Error::io(&log, error))?;
 
-        // One clone of the handle's shared state for each of the two closures below.
         let of_flush = shared.clone();
         let of_idle = shared.clone();
         let flush = move || {
-            let tickets = of_flush.flushes.tickets.load(SeqCst);
+            let last_ticket = of_flush.flushes.last_ticket.load(SeqCst);
             // An earlier flush has covered every ticket. It remains to confirm that nobody has removed or replaced the
             // files.
-            if *of_flush.flushes.covered.borrow() >= tickets {
+            if *of_flush.flushes.covered.borrow() >= last_ticket {
                 return of_flush.confirm_commits();
             }
 
@@ -127,27 +125,26 @@ impl Flusher {
                 .inspect(|()| of_flush.counters.flushes.increment());
 
             // No flush follows a failed one, so a failure releases all waiters, present and future.
-            let covered = if confirmed.is_ok() { tickets } else { u64::MAX };
+            let covered = if confirmed.is_ok() { last_ticket } else { u64::MAX };
             of_flush.flushes.covered.send_replace(covered);
             confirmed
         };
 
         // While a flush runs, the writer waits for more writes to add to its next commit. `recheck` ends that wait once
         // the flusher is idle.
-        let flusher = Self::with(move || of_idle.writes.recheck(), flush)?;
-        // Give the readers access to the thread's queue.
+        let flusher = Self::spawn(move || of_idle.writes.recheck(), flush)?;
         let sender = flusher.sender.as_ref().map_or_else(Weak::new, Arc::downgrade);
         drop(shared.flushes.queue.set((sender, flusher.waiting.clone())));
         Ok(flusher)
     }
 
-    /// Starts a thread that calls `flush` once for each group of waiting callbacks. Each time that no commit waits for
-    /// a flush any more, the thread calls `idle`.
-    fn with(
-        idle: impl Fn() + Send + 'static,
+    /// Starts a thread that calls `flush` once for each group of waiting callbacks, and `on_idle` each time that no
+    /// commit waits for a flush any more.
+    fn spawn(
+        on_idle: impl Fn() + Send + 'static,
         mut flush: impl FnMut() -> Result<(), Error> + Send + 'static,
     ) -> Result<Self, Error> {
-        let (sender, receiver) = sync_channel(MOST_WAITING);
+        let (sender, receiver) = sync_channel(MAX_WAITING_COMMITS);
         let waiting = Arc::new(AtomicUsize::new(0));
         let first_error = OnceLock::new();
         let flush: SharedFlush = Arc::new(Mutex::new(move || flush_once(&first_error, &mut flush)));
@@ -165,7 +162,7 @@ impl Flusher {
                     }
                     // `fetch_sub` returns the earlier count, so this holds if no callback is left.
                     if still_waiting.fetch_sub(answered, SeqCst) == answered {
-                        idle();
+                        on_idle();
                     }
                 }
             })
@@ -240,7 +237,7 @@ mod tests {
         let counters = Arc::new(Counters::default());
         let counting = counters.clone();
         let flush = move || flush().inspect(|()| counting.flushes.increment());
-        (Flusher::with(|| (), flush).unwrap(), counters)
+        (Flusher::spawn(|| (), flush).unwrap(), counters)
     }
 
     #[test]

@@ -1,8 +1,4 @@
 //! The handle's threads: started by the open, ended when the last user of the handle is dropped.
-//!
-//! A *handle* is an open database file. The *writer* thread runs all writes, and each *reader* thread runs reads. The
-//! *flusher* syncs commits to the disk. The *watcher*, which the first listener starts, detects the commits of other
-//! processes.
 
 use std::{
     path::PathBuf,
@@ -16,8 +12,9 @@ use tokio::sync::watch;
 
 use crate::{
     Error, Options, Schema, Synchronous,
+    connection::open_reader,
     flusher::Flusher,
-    open::{self, OpenedFile, open_reader},
+    open::{self, OpenedFile},
     read_only::TemporaryCopy,
     readers::Reader,
     requests::Request,
@@ -33,13 +30,13 @@ pub(crate) struct Handle {
     /// The process that opened the file.
     process: u32,
     /// This channel closes when the writer ends, which it does after all other threads.
-    ended: watch::Receiver<()>,
+    writer_ended: watch::Receiver<()>,
     idle_writer: Arc<IdleWriter>,
     /// The writer's thread, until `close` joins it.
     writer: Mutex<Option<JoinHandle<()>>>,
     /// Set if the file is a temporary copy of a backup, which is opened so that the backup stays unchanged. This
     /// reference keeps the copy from being removed.
-    copy: Mutex<Option<Arc<TemporaryCopy>>>,
+    backup_copy: Mutex<Option<Arc<TemporaryCopy>>>,
 }
 
 impl Handle {
@@ -52,16 +49,16 @@ impl Handle {
             files,
         } = open::open(path, &options, schemas, &counters)?;
         let shared = Arc::new(Shared::new(location, files, options, counters));
-        let (ending, ended) = watch::channel(());
+        let (ending, writer_ended) = watch::channel(());
         // The handle exists before its threads, so that its drop ends the running ones if another cannot
         // start.
         let handle = Self {
             shared: shared.clone(),
             process: process::id(),
-            ended,
+            writer_ended,
             idle_writer: Arc::default(),
             writer: Mutex::new(None),
-            copy: Mutex::new(None),
+            backup_copy: Mutex::new(None),
         };
 
         let mut readers = Vec::with_capacity(shared.options.readers);
@@ -69,15 +66,14 @@ impl Handle {
             let reader = open_reader(&shared.location, &shared.options)?;
             shared.readers.add(Reader::new(reader, &shared.options)?);
             let of_reader = shared.clone();
-            let run = move || of_reader.readers.run_queue(&of_reader);
-            readers.push(shared.spawn(format!("esker-reader-{n}"), run)?);
+            let serve = move || of_reader.readers.run_queue(&of_reader);
+            readers.push(shared.spawn(format!("esker-reader-{n}"), serve)?);
         }
 
         let flusher = match shared.options.synchronous {
             // A read-only handle flushes the commits of other processes for its readers, if there is a log.
             Synchronous::Full if shared.options.read_only => Flusher::start(&shared).ok(),
             Synchronous::Full => Some(Flusher::start(&shared)?),
-            // At this level, writes are answered without a flush.
             Synchronous::Normal => None,
         };
 
@@ -127,12 +123,12 @@ impl Handle {
 
     /// Resolves when the writer has ended.
     pub(crate) fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
-        let mut ended = self.ended.clone();
-        async move { while ended.changed().await.is_ok() {} }
+        let mut writer_ended = self.writer_ended.clone();
+        async move { while writer_ended.changed().await.is_ok() {} }
     }
 
-    pub(crate) fn set_copy(&self, copy: Option<Arc<TemporaryCopy>>) {
-        *self.copy.lock().unwrap_or_else(PoisonError::into_inner) = copy;
+    pub(crate) fn set_copy(&self, backup_copy: Option<Arc<TemporaryCopy>>) {
+        *self.backup_copy.lock().unwrap_or_else(PoisonError::into_inner) = backup_copy;
     }
 
     /// Replaces the writer's thread, and returns the former one.

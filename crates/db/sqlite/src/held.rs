@@ -1,9 +1,6 @@
 //! A transaction that its caller keeps open over several calls (CT-01 to CT-05).
 //!
-//! The *writer* is the one thread that runs all writes of an open database. The transaction lives on that thread. While
-//! it is open, the writer serves only the transaction's own queue of calls.
-//!
-//! `Handle::check_process` rejects calls from a forked child process, which has no writer thread.
+//! The transaction lives on the writer's thread. While it is open, the writer serves only its own queue of calls.
 
 use std::sync::Arc;
 

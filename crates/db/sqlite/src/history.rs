@@ -1,18 +1,13 @@
 //! Detects that a store was restored to an earlier state, and moves its counters past the lost values (DB-23).
 //!
-//! Clients remember offsets, job ids and fences. A restored store would hand out the same numbers again, with
-//! other meanings. So all of its counters *jump*: they skip far more values than the store can have used.
+//! Clients remember offsets, job ids and fences. A restored store would hand out the same numbers again, with other
+//! meanings. So all of its counters jump: they skip far more values than the store can have used.
 //!
 //! Some restores leave evidence in the database file itself ([`RestoreEvidence`]). For the others, the writer keeps
 //! a *note*: a small file beside the store with the newest [`StoreVersion`] that it has seen (`history/note.rs`).
 //!
-//! An *offset* is a position in a stream or in the sequence of events, and a *fence* is a lock's fencing token. A
-//! *component* is a part of Esker with its own tables, such as events or coordination. A *wake* is a numbered row that
-//! tells other processes of a commit. A *handle* is an open `Database`, whose threads share its state in `Shared`.
-//!
-//! A store's *epoch* is a random number that identifies it (`epoch.rs`). A backup *retires* its original's epoch, and
-//! has none until it is opened for writing, which is how it is recognised. In contrast, `esker_history.id` stays the
-//! same in all copies of a store.
+//! A backup is recognised by its retired [`epoch`]. In contrast, `esker_history.id` stays the same in all copies of a
+//! store.
 //!
 //! # Invariants
 //!
@@ -34,7 +29,7 @@ use rusqlite::{Connection, ErrorCode, Transaction, TransactionBehavior};
 
 pub use self::note::note_path;
 use self::note::{NoteWriter, StoreVersion};
-use crate::{Database, Error, Savepoint, Schema, Snapshot, epoch, open::open_reader, shared::Shared};
+use crate::{Database, Error, Savepoint, Schema, Snapshot, connection::open_reader, epoch, shared::Shared};
 
 /// The table whose update is a jump. `AUTOINCREMENT` creates `sqlite_sequence`, which the store's version is read from.
 pub const SCHEMA: Schema = Schema::new(
@@ -68,7 +63,6 @@ const READ_STORE_ID: &str = "SELECT id & 0xffffffff FROM esker_history";
 const JUMP: &str = "UPDATE esker_history \
     SET jumped_to = max(jumped_to + max(?2 - jumped_at, 0), ?1) + step, jumped_at = max(jumped_at, ?2)";
 
-/// The time from the Unix epoch to the start of 2026.
 const START_OF_2026: Duration = Duration::from_hours(490_896);
 
 /// The most that a wrong clock can add to the counters. A stream's offsets have 40 bits, so this leaves it half of
@@ -206,7 +200,7 @@ pub(crate) struct RestoreDetector {
     /// The earliest time at which a commit updates the note.
     next_update: Instant,
     /// The modification time of the database file when a new connection last checked its version.
-    modified: Option<SystemTime>,
+    modified_at: Option<SystemTime>,
 }
 
 impl RestoreDetector {
@@ -215,14 +209,14 @@ impl RestoreDetector {
             seen: read_version(conn).ok(),
             note: NoteWriter::default(),
             next_update: Instant::now(),
-            modified: modified(database),
+            modified_at: modified_at(database),
         }
     }
 
     /// Writes the store's version to the note. Stops the handle if the version has gone back, and fails if the handle
     /// has stopped.
     pub(crate) fn update(&mut self, conn: &Connection, shared: &Shared) -> Result<(), Error> {
-        shared.check_intact()?;
+        shared.check_no_fault()?;
         if let Some(now) = self.checked_version(conn, shared)? {
             self.seen = Some(now);
             self.note.write(&shared.location.path, now);
@@ -243,15 +237,15 @@ impl RestoreDetector {
     /// Like [`update`](Self::update), but also detects a file that was copied over the store. Only a new connection
     /// sees that file's content, because it has no cached pages.
     pub(crate) fn poll(&mut self, conn: &Connection, shared: &Shared) {
-        let modified = modified(&shared.location.path);
+        let modified_at = modified_at(&shared.location.path);
         // `checked_version` itself stops the handle if the file was overwritten. The modification time is saved only
         // after a successful check, so the next poll repeats an inconclusive one.
-        if modified != self.modified
+        if modified_at != self.modified_at
             && shared.check_files().is_ok()
             && let Ok(fresh) = open_reader(&shared.location, &shared.options)
             && matches!(self.checked_version(&fresh, shared), Ok(Some(_)))
         {
-            self.modified = modified;
+            self.modified_at = modified_at;
         }
         drop(self.update(conn, shared));
     }
@@ -278,6 +272,6 @@ impl RestoreDetector {
     }
 }
 
-fn modified(file: &Path) -> Option<SystemTime> {
+fn modified_at(file: &Path) -> Option<SystemTime> {
     fs::metadata(file).and_then(|found| found.modified()).ok()
 }

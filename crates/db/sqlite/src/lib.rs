@@ -38,9 +38,20 @@
 //! # tokio::runtime::Runtime::new().unwrap().block_on(tour(folder.path())).unwrap();
 //! ```
 //!
+//! # Terms
+//!
+//! - The *log* is SQLite's write-ahead log (`-wal`), and its *index* is the `-shm` file. Each of its *frames* holds one
+//!   version of a page.
+//! - A *checkpoint* copies the log to the database file. After a *complete* one, the next commit *restarts* the log: it
+//!   writes from the beginning, under a new random *salt*.
+//! - The glossary's log mark and log stamp are just the *mark* and the *stamp* here. To *flush* is to `fsync`.
+//! - The *data version* is SQLite's counter of other connections' commits.
+//! - A handle is *closed* on request, and finishes its queued work. A *fault*, such as a replaced file or a failed
+//!   flush, *stops* it: all further work fails.
+//!
 //! # Code map
 //!
-//! - `database.rs`: the handle. `schema.rs`: components and their versions.
+//! - `database.rs`: the handle. `open.rs`: the checks of an open. `schema.rs`: components and their versions.
 //! - `writer.rs`: the group commit. `flusher.rs`: the flush to the disk, for which readers wait in `watermark.rs`.
 //! - `readers.rs`: the pool of readers.
 //! - `wal.rs`: checkpoints of the write-ahead log. `wal/copier.rs`: checkpoints during a bulk load.
@@ -81,6 +92,7 @@ mod write;
 mod backup;
 mod busy_timeout;
 mod checkpoint;
+mod connection;
 mod damaged_log;
 pub mod epoch;
 mod files;

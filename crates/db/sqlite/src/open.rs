@@ -1,47 +1,30 @@
-//! Opening the file: the checks before it, and the settings of each connection.
+//! Opens the file: the checks before it, its settings and its migration.
 //!
-//! The *log* is SQLite's write-ahead log (`-wal`). Each of its *frames* holds one version of a page, and a *checkpoint*
-//! copies the frames to the database file. The log's *index* is the `-shm` file. A log is *abandoned* if its last
-//! process exited without closing the store, or if the files were copied. SQLite notices neither a missing log nor a
-//! log from another moment, so Esker leaves two signs (`pairing.rs`):
-//!
-//! - The *mark* is extra bytes after the file's last page. It says that the file needs its log, or that it is a backup.
-//! - A *stamp* is a row with a random id, which the writer replaces before each checkpoint. It reaches the file only
-//!   through the log, so it shows which log belongs to the file.
-//!
-//! An open also looks for *evidence* that the file has lost commits, for example in a restore. The store's counters
-//! then *jump* ahead, so that no offset or id is handed out twice (`history.rs`). One source of evidence is the *note*,
-//! a small file beside the store that records the newest state that a writer has seen.
-//!
-//! An open store has one connection that writes, and several that read. Its *flusher* thread syncs the log to the disk
-//! after commits, and its *watcher* thread detects the commits of other processes. To *adopt* a file is to add Esker's
-//! tables to another program's database.
+//! SQLite notices neither a missing log nor a log from another moment, so an open examines the mark and the stamp
+//! (`pairing.rs`). It also looks for [`RestoreEvidence`], after which the store's counters jump (`history.rs`).
 
 use std::{
-    ffi::c_int,
-    fmt::Write as _,
     fs,
     path::{Path, PathBuf, absolute},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::Arc,
     thread::sleep,
     time::{Duration, Instant},
 };
 
-use rusqlite::{Connection, ErrorCode, MAIN_DB, OpenFlags, config::DbConfig};
+use rusqlite::{Connection, ErrorCode, MAIN_DB, OpenFlags};
 
 use crate::{
     Error, Options, Schema, Synchronous,
     busy_timeout::{BusyTimeout, LOCK_POLL},
-    checkpoint, damaged_log, epoch,
+    checkpoint,
+    connection::{Location, WriterConnection, connect, set_cache},
+    damaged_log, epoch,
     files::{Files, log_path, size},
     filesystem,
     history::{self, RestoreEvidence},
     library,
     options::PAGE_SIZE,
-    pairing::{self, LogState, Stamper, mark, stamp},
+    pairing::{self, LogState, mark, stamp},
     path_check, schema,
     stats::Counters,
     system::{self, lock_holders},
@@ -51,65 +34,6 @@ use crate::{
 /// The time that a process which is opening the store may take from its first lock on the database file to its lock on
 /// the log's index. Meanwhile it looks like a process that uses another log.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The writer's connection, and the values that its callbacks read.
-pub(crate) struct WriterConnection {
-    pub(crate) conn: Connection,
-    /// Allows the next commit. Any other commit is turned into a rollback.
-    pub(crate) may_commit: Arc<AtomicBool>,
-    /// Set by each commit that added pages to the log.
-    pub(crate) logged: Arc<AtomicBool>,
-    pub(crate) busy_timeout: BusyTimeout,
-    /// Tracks the stamps that this connection makes before its checkpoints.
-    pub(crate) stamper: Stamper,
-}
-
-impl WriterConnection {
-    fn new(mut conn: Connection, busy_timeout: BusyTimeout, counters: &Arc<Counters>) -> Result<Self, Error> {
-        let may_commit = Arc::new(AtomicBool::new(false));
-        let gate = may_commit.clone();
-        // A hook that returns `true` turns the commit into a rollback. This keeps a caller's closure from committing
-        // the shared transaction.
-        conn.commit_hook(Some(move || !gate.swap(false, Relaxed)))?;
-
-        let logged = Arc::new(AtomicBool::new(false));
-        let counters = counters.clone();
-        let grown = logged.clone();
-        // An adopted file may have pages of another size.
-        let page_size = page_size(&conn)?;
-        // SQLite calls this after each commit, with the number of pages in the log.
-        conn.wal_hook(Some(move |_: &mut _, pages: c_int| {
-            let bytes = u64::try_from(pages).unwrap_or(0) * page_size;
-            counters.wal_pages.set(bytes.div_ceil(PAGE_SIZE.into()));
-            grown.store(true, Relaxed);
-            Ok(())
-        }))?;
-
-        Ok(Self {
-            stamper: Stamper::new(&conn),
-            conn,
-            may_commit,
-            logged,
-            busy_timeout,
-        })
-    }
-
-    /// Allows the next commit.
-    pub(crate) fn allow_commit(&self) {
-        self.may_commit.store(true, Relaxed);
-    }
-}
-
-/// The location of an open file, for further connections.
-#[derive(Debug, Clone)]
-pub(crate) struct Location {
-    pub(crate) path: PathBuf,
-    /// True if SQLite may assume that the file never changes. It then needs neither the log nor its index,
-    /// which it cannot create on a read-only file system.
-    immutable: bool,
-    /// True if the file was opened read-only although the log with its newest commits is missing (DB-62).
-    pub(crate) lacks_log: bool,
-}
 
 /// An open file: the writer's connection, and the location that readers connect to.
 pub(crate) struct OpenedFile {
@@ -159,7 +83,7 @@ pub(crate) fn open(
     library::check(rusqlite::version_number())?;
     path_check::check(&path)?;
     filesystem::check(&path)?;
-    check_name(&path, options)?;
+    refuse_other_name(&path, options)?;
     let log = LogState::of(&path);
     pairing::check_log(&path, log)?;
 
@@ -201,9 +125,9 @@ pub(crate) fn open(
 
 /// Refuses a file that a process has opened by another name, such as a hard link (DB-08). SQLite names the log after
 /// the file, so that process uses another log, and the pages of the two logs would be mixed.
-fn check_name(path: &Path, options: &Options) -> Result<(), Error> {
-    // The check below lists the system's file locks, which only Linux allows (`ARE_KNOWN`). That takes 10 ms or more,
-    // longer than the rest of an open, so it is skipped if no process has the file open.
+fn refuse_other_name(path: &Path, options: &Options) -> Result<(), Error> {
+    // The check below lists the system's file locks. That takes 10 ms or more, longer than the rest of an open, so it
+    // is skipped if no process has the file open.
     if lock_holders::ARE_KNOWN && !options.read_only && matches!(is_closed_everywhere(path), Ok(true)) {
         return Ok(());
     }
@@ -257,7 +181,7 @@ fn open_writable(
     // `evidence` outlives a retry, because a failed attempt may already have removed its traces from the file.
     let mut evidence = None;
     loop {
-        let prepared = inspect(&conn, &location.path, options, log, &mut evidence)
+        let prepared = check_and_find_evidence(&conn, &location.path, options, log, &mut evidence)
             .and_then(|()| prepare_file(&mut conn, &location.path, options, &schemas, evidence))
             .and_then(|()| stamp_found_file(&conn, &location.path, log, evidence));
         match prepared {
@@ -265,7 +189,7 @@ fn open_writable(
             // mode.
             Err(Error::Busy) if began.elapsed() < options.busy_timeout => sleep(LOCK_POLL),
             Err(error) => {
-                spare_log(&conn, &location.path, log);
+                keep_log_after_failure(&conn, &location.path, log);
                 return Err(error);
             }
             Ok(()) => break,
@@ -283,7 +207,7 @@ fn open_writable(
 ///
 /// If the file's real log is missing, the present one is only the empty log that this open has created, and is not
 /// kept.
-fn spare_log(conn: &Connection, path: &Path, log: LogState) {
+fn keep_log_after_failure(conn: &Connection, path: &Path, log: LogState) {
     if matches!(pairing::lacks_log(conn, path, log), Ok(false)) {
         pairing::spare_unstamped_log(conn, path);
     }
@@ -335,66 +259,8 @@ fn connect_and_check(
         RestoreEvidence::BehindNote.warn(path);
     }
 
-    schema::check(&conn, schemas).inspect_err(|_| spare_log(&conn, path, log))?;
+    schema::check(&conn, schemas).inspect_err(|_| keep_log_after_failure(&conn, path, log))?;
     Ok(conn)
-}
-
-/// Opens a read-only connection to a file that [`open`] has opened. It has SQLite's own page cache of 2 MB.
-pub(crate) fn open_reader(location: &Location, options: &Options) -> Result<Connection, Error> {
-    let conn = connect(location, OpenFlags::SQLITE_OPEN_READ_ONLY, options)?;
-    conn.busy_timeout(options.busy_timeout)?;
-    conn.pragma_update(None, "query_only", true)?;
-    Ok(conn)
-}
-
-/// Opens a connection without reading the file. One thread uses it, so SQLite needs no mutex for it. The
-/// location's path is always a file name, never a URI.
-pub(crate) fn connect(location: &Location, flags: OpenFlags, options: &Options) -> Result<Connection, Error> {
-    let flags = flags | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let conn = if location.immutable {
-        let uri = immutable_uri(&location.path);
-        Connection::open_with_flags(uri, flags | OpenFlags::SQLITE_OPEN_URI)?
-    } else {
-        Connection::open_with_flags(&location.path, flags)?
-    };
-
-    conn.set_prepared_statement_cache_capacity(options.statement_cache);
-    // Each statement is planned once, not again for other bound values.
-    conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
-    conn.pragma_update(None, "temp_store", "memory")?;
-    // On macOS, a plain `fsync` leaves the data in the drive's cache. Other systems ignore this (CX-08).
-    conn.pragma_update(None, "fullfsync", true)?;
-    Ok(conn)
-}
-
-/// Opens a connection that ignores the log, and neither locks nor changes anything. Unlike a plain descriptor, it can
-/// be closed: SQLite defers that while other connections of this process have locks on the file.
-pub(crate) fn connect_to_file_alone(path: &Path) -> rusqlite::Result<Connection> {
-    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
-    Connection::open_with_flags(immutable_uri(path), flags)
-}
-
-fn immutable_uri(path: &Path) -> String {
-    let mut uri = "file:".to_owned();
-    for byte in path.as_os_str().as_encoded_bytes() {
-        if byte.is_ascii_alphanumeric() || b"/.-_".contains(byte) {
-            uri.push(char::from(*byte));
-        } else {
-            let _ = write!(uri, "%{byte:02X}");
-        }
-    }
-    uri + "?immutable=1"
-}
-
-/// The size of the file's pages, in bytes.
-pub(crate) fn page_size(conn: &Connection) -> rusqlite::Result<u64> {
-    conn.query_row("PRAGMA page_size", [], |row| row.get(0))
-}
-
-/// Sets the size of the page cache. Unlike [`connect`], this reads the file.
-pub(crate) fn set_cache(conn: &Connection, kib: u32) -> rusqlite::Result<()> {
-    // A negative size is in KiB, and a positive one in pages.
-    conn.pragma_update(None, "cache_size", -i64::from(kib))
 }
 
 /// Refuses a file that is not a database, and another program's file unless the options adopt it.
@@ -418,7 +284,7 @@ fn warn_of_missing_log(path: &Path) {
 
 /// Refuses a file that must not be written, and sets `evidence` if the file may have lost commits, as a restored
 /// copy has. This must run before [`prepare_file`], which removes the evidence.
-fn inspect(
+fn check_and_find_evidence(
     conn: &Connection,
     path: &Path,
     options: &Options,

@@ -1,9 +1,4 @@
 //! The options of a handle: its limits, with their defaults.
-//!
-//! A *handle* is an open `Database` with its clones. Its *writer* thread runs queued writes together in one transaction
-//! (a *group commit*), and its *readers* run reads. Its *watcher* thread detects the commits of other processes, and
-//! *wakes* the tasks that wait for them. A *held transaction* is one that an application keeps open across several
-//! calls.
 
 use std::{num::NonZero, thread, time::Duration};
 

@@ -1,9 +1,5 @@
 //! Keeps a database file and its write-ahead log together (DB-60 to DB-63).
 //!
-//! The *log* is SQLite's write-ahead log (`-wal`). Each of its *frames* holds one version of a page, and a *checkpoint*
-//! copies the frames to the database file. A *handle* is an open `Database`, and its *writer* is the thread that
-//! commits.
-//!
 //! SQLite applies any log that it finds beside a file, and does not notice that one is missing. Either mistake
 //! silently loses commits. So the writer leaves two pieces of evidence, which an open examines:
 //!
@@ -43,8 +39,8 @@ use rusqlite::Connection;
 pub(crate) use self::writing::{CommitEvidence, Stamper, stamp_before_checkpoint};
 use crate::{
     Error, checkpoint,
+    connection::page_size,
     files::{log_path, size},
-    open::page_size,
     system::{self, lock_holders},
 };
 
@@ -135,9 +131,8 @@ fn has_stale_mark(conn: &Connection, database: &Path) -> bool {
 /// Returns `true` if a stamp must be committed before the next checkpoint: the log's last commit has made none
 /// (invariant 3), or the mark is stale and needs a new commit.
 pub(crate) fn is_stamp_due(conn: &Connection, database: &Path) -> bool {
-    // `progress` returns the number of frames in the log, and the number of copied ones. Frames are numbered from 1, so
-    // `frames` is also the number of the last frame.
-    let frames = checkpoint::progress(conn).map_or(0, |(frames, _)| frames);
+    // Frames are numbered from 1, so their count is also the number of the last one.
+    let frames = checkpoint::progress(conn).map_or(0, |progress| progress.frames);
     frames > 0 && !stamp::is_in_frame(database, frames) || has_stale_mark(conn, database)
 }
 

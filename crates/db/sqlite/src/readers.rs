@@ -1,8 +1,8 @@
 //! The readers: connections for reading, and the threads that use them. Each read runs in a read transaction
 //! and under a time budget.
 //!
-//! A read is a caller's closure. It usually waits in the queue `Shared::reads` for a reader thread, but can also run on
-//! the caller's own thread. Either thread borrows a connection from the pool for that one read.
+//! A read usually waits in the queue `Shared::reads` for a reader thread, but can also run on the caller's own thread.
+//! Either thread borrows a connection from the pool for that one read.
 
 use std::{
     mem::take,
@@ -19,7 +19,7 @@ use rusqlite::Connection;
 
 use crate::{
     Error, Options, Snapshot,
-    open::set_cache,
+    connection::set_cache,
     read::Read,
     savepoint::{execute, roll_back},
     shared::Shared,
@@ -177,6 +177,6 @@ impl Reader {
             self.file_checked = Some(now);
             return shared.check_files().map(drop);
         }
-        shared.check_intact()
+        shared.check_no_fault()
     }
 }

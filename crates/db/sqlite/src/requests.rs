@@ -1,8 +1,6 @@
 //! The requests that callers send to the writer.
 //!
-//! The *writer* is the thread that owns the only connection for writing. It commits waiting writes together, in a
-//! *group commit*. A *held transaction* is one that a caller keeps open across several *calls*. Those calls reach the
-//! writer through a queue of their own, while all other requests wait.
+//! The calls of a held transaction reach the writer through a queue of their own, while all other requests wait.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -1,8 +1,6 @@
 //! The savepoint in which the writer runs one write.
 //!
-//! A *write* is a caller's closure. The *writer* thread runs many writes in one shared transaction, each in a
-//! savepoint, so that a failed write undoes only itself. A write can leave two things for after the commit: *hooks*,
-//! which are closures, and *wakes*, which tell the listeners of a channel to read again.
+//! Many writes share one transaction, so a failed write must undo only itself.
 
 use std::{
     any::{Any, TypeId},
@@ -13,7 +11,11 @@ use std::{
 use esker_db_api::Channel;
 use rusqlite::Connection;
 
-use crate::{Error, after_commit::AfterCommit, wakes::Listeners};
+use crate::{
+    Error,
+    after_commit::{AfterCommit, AfterCommitLen},
+    wakes::Listeners,
+};
 
 /// The savepoint of one write in the shared transaction.
 ///
@@ -22,7 +24,6 @@ use crate::{Error, after_commit::AfterCommit, wakes::Listeners};
 /// an error.
 pub struct Savepoint<'c> {
     conn: &'c Connection,
-    /// The hooks, wakes and other state that all writes of the transaction share.
     after: &'c mut AfterCommit,
 }
 
@@ -124,9 +125,9 @@ impl<'c> Savepoint<'c> {
         self.after.wakes.push(channel, Listeners::Others);
     }
 
-    /// Undoes the innermost savepoint. `before` has the numbers of hooks and wakes at its start; later ones are
-    /// dropped. If the rollback fails, this rolls back the whole transaction, so that no partial write stays.
-    fn undo(&mut self, before: (usize, usize)) {
+    /// Undoes the innermost savepoint. If the rollback fails, this rolls back the whole transaction, so that no partial
+    /// write stays.
+    fn undo(&mut self, before: AfterCommitLen) {
         self.after.truncate(before);
         if self.conn.is_autocommit() {
             return;
@@ -146,7 +147,6 @@ pub(crate) fn execute(conn: &Connection, sql: &str) -> rusqlite::Result<()> {
     conn.prepare_cached(sql)?.execute([]).map(drop)
 }
 
-/// SQLite's counter of other connections' commits.
 pub(crate) fn data_version(conn: &Connection) -> rusqlite::Result<i64> {
     conn.prepare_cached("PRAGMA data_version")?
         .query_one([], |row| row.get(0))

@@ -1,8 +1,6 @@
 //! Creates and upgrades the tables of a file.
 //!
-//! Each *component*, such as events or coordination, has its own [`Schema`], and its version in `esker_schema`.
-//!
-//! To *adopt* a file is to add Esker's tables to a database that belongs to another program.
+//! Each component has its own [`Schema`], and its version in `esker_schema`.
 //!
 //! # Invariants
 //!
@@ -166,7 +164,7 @@ pub(crate) fn migrate(
         ensure_unused(&tx, path, &outdated)?;
     }
 
-    if let Some(cause) = unresolvable(&tx)? {
+    if let Some(cause) = find_unresolvable(&tx)? {
         if is_upgrade {
             tracing::warn!(
                 %cause,
@@ -182,13 +180,11 @@ pub(crate) fn migrate(
     }
     tx.pragma_update(None, "writable_schema", false)?;
 
-    // A store gets its epoch, a random number that distinguishes it from its backups, unless it has one. A backup is
-    // skipped: it has retired its original's epoch, and gets a new one when it is recognised as restored
+    // A backup is skipped: it has retired its original's epoch, and gets a new one when it is recognised as restored
     // (`history.rs`).
     if !epoch::is_retired(&tx)? {
         epoch::choose(&tx)?;
     }
-    // The stamp is a row that shows which write-ahead log belongs to this file (`pairing.rs`).
     stamp::add(&tx, path)?;
     tx.commit().map_err(Error::of_commit)?;
 
@@ -245,7 +241,7 @@ fn ensure_unused(conn: &Connection, path: &Path, outdated: &[(&Schema, i64)]) ->
 /// collation or a virtual table.
 ///
 /// Renaming any table fails in such a file (DB-19). So this renames a scratch table as a test, and then rolls back.
-fn unresolvable(tx: &Transaction<'_>) -> rusqlite::Result<Option<rusqlite::Error>> {
+fn find_unresolvable(tx: &Transaction<'_>) -> rusqlite::Result<Option<rusqlite::Error>> {
     tx.execute_batch("SAVEPOINT probe; CREATE TABLE esker_probe (a)")?;
     let cause = match tx.execute_batch("ALTER TABLE esker_probe RENAME TO esker_renamed_probe") {
         Err(error) if !integrity::needs_application(&error) => return Err(error),
@@ -289,7 +285,6 @@ pub fn read_versions(conn: &Connection) -> rusqlite::Result<Versions> {
 /// Returns the SQL that brings this file up to date, for an application's own migrations (DB-29). It is empty if there
 /// is nothing to do.
 pub fn script(conn: &Connection, schemas: &[Schema]) -> Result<String, Error> {
-    // Every store also has this crate's own components: `wakes` notifies other processes, `history` detects restores.
     let schemas = [&[wakes::SCHEMA, history::SCHEMA], schemas].concat();
     let mut statements = Vec::new();
     for (schema, from) in outdated(conn, &schemas)? {

@@ -1,10 +1,4 @@
 //! The state that a handle's callers and threads share.
-//!
-//! A *handle* is one open `Database`. Its threads are the writer, the readers, the flusher, which syncs the write-ahead
-//! log to disk, and the watcher, which detects other processes' commits. A *wake* tells the listeners of a channel to
-//! read again. A *held transaction* is one that a caller keeps open over several calls.
-//!
-//! A handle is *closed* on request, and finishes its queued work. It is *stopped* by a fault, and then fails all work.
 
 use std::{
     io,
@@ -19,10 +13,11 @@ use esker_db_api::WakeHub;
 use rusqlite::{Connection, wal::CheckpointMode};
 
 use crate::{
-    Error, Options, checkpoint,
+    Error, Options,
+    checkpoint::{self, LogProgress},
+    connection::Location,
     files::Files,
     flusher::Flushes,
-    open::Location,
     read::Read,
     readers::Readers,
     requests::{HeldCalls, Request},
@@ -37,7 +32,6 @@ pub(crate) struct Shared {
     pub(crate) options: Options,
     pub(crate) writes: WorkQueue<Request>,
     pub(crate) reads: WorkQueue<Box<dyn Read>>,
-    /// The pool of connections for reading.
     pub(crate) readers: Readers,
     pub(crate) counters: Arc<Counters>,
     /// The calls of the held transaction that occupies the writer now.
@@ -61,7 +55,6 @@ pub(crate) struct Shared {
     pub(crate) wants_long_log: AtomicBool,
     /// A write found the file damaged. The flag is never cleared.
     is_damaged: AtomicBool,
-    /// The listeners of this process.
     pub(crate) hub: WakeHub,
     /// A random number that marks this handle's wakes in the file, so that its own watcher skips them.
     pub(crate) origin: i64,
@@ -105,7 +98,7 @@ impl Shared {
     }
 
     /// Notes that this held transaction occupies the writer. Returns `false` if the handle is closed.
-    pub(crate) fn hold(&self, calls: &Arc<HeldCalls>) -> bool {
+    pub(crate) fn begin_held(&self, calls: &Arc<HeldCalls>) -> bool {
         let mut held = self.held();
         // Checked under the lock: `close` has either closed the queue by now, or will find these calls.
         if self.writes.is_closed() {
@@ -116,7 +109,7 @@ impl Shared {
     }
 
     /// Notes that no held transaction occupies the writer.
-    pub(crate) fn release(&self) {
+    pub(crate) fn end_held(&self) {
         *self.held() = None;
     }
 
@@ -126,13 +119,13 @@ impl Shared {
     }
 
     /// Fails if the handle has stopped. Unlike [`check_files`](Self::check_files), this makes no system call.
-    pub(crate) fn check_intact(&self) -> Result<(), Error> {
+    pub(crate) fn check_no_fault(&self) -> Result<(), Error> {
         self.fault.get().map_or(Ok(()), |error| Err(error.clone()))
     }
 
     /// Checks the files now, and stops the handle if one was replaced or removed. Returns the size of the database file.
     pub(crate) fn check_files(&self) -> Result<u64, Error> {
-        self.check_intact()?;
+        self.check_no_fault()?;
         let checked = self.files.check();
         checked.map_err(|path| self.stop(Error::Replaced(path.to_owned())))
     }
@@ -183,10 +176,13 @@ impl Shared {
         })
     }
 
-    /// Runs a checkpoint, unless a flush has failed. Returns the number of frames in the log, and how many of them the
-    /// database file has.
-    pub(crate) fn checkpoint(&self, conn: &Connection, mode: CheckpointMode) -> Result<(i32, i32), Error> {
-        if let Err(error @ Error::Flush { .. }) = self.check_intact() {
+    /// Runs a checkpoint, unless a flush has failed.
+    pub(crate) fn checkpoint(
+        &self,
+        conn: &Connection,
+        mode: CheckpointMode,
+    ) -> Result<LogProgress<i32>, Error> {
+        if let Err(error @ Error::Flush { .. }) = self.check_no_fault() {
             return Err(error);
         }
         self.stop_on_failed_flush(checkpoint::run(conn, &self.location.path, mode))
@@ -196,7 +192,7 @@ impl Shared {
     /// commit.
     pub(crate) fn copy_log(&self, conn: &Connection) -> bool {
         let done = self.checkpoint(conn, CheckpointMode::PASSIVE);
-        done.is_ok_and(|(pages, copied)| pages == copied)
+        done.is_ok_and(LogProgress::has_copied_all)
     }
 
     pub(crate) fn spawn(

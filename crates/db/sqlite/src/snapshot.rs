@@ -1,7 +1,4 @@
 //! The read transaction in which a reader runs one read, and its deadline.
-//!
-//! A *read* is a caller's closure, which gets a `Snapshot` on one of the connections for reading. Its *budget* is the
-//! time that it may take.
 
 use std::{
     sync::atomic::{

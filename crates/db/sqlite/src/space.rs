@@ -117,18 +117,30 @@ impl Priority {
     }
 }
 
-/// The pages in use, and the pages of the file.
-fn pages(conn: &Connection) -> rusqlite::Result<(u32, u32)> {
+struct PageUsage {
+    used: u32,
+    all: u32,
+}
+
+fn pages(conn: &Connection) -> rusqlite::Result<PageUsage> {
     let all: u32 = conn.query_row("PRAGMA page_count", [], |row| row.get(0))?;
     let free: u32 = conn.query_row("PRAGMA freelist_count", [], |row| row.get(0))?;
-    Ok((all.saturating_sub(free), all))
+    Ok(PageUsage {
+        used: all.saturating_sub(free),
+        all,
+    })
 }
 
 /// Keeps a write from taking the pages that are reserved for more urgent ones.
-///
-/// It holds the file's limit and the number of pages in use when the write began, or `None` if there is no limit.
 #[derive(Debug)]
-pub struct Headroom(Option<(u32, u32)>);
+pub struct Headroom(Option<LimitedFile>);
+
+/// A file that has a limit, when a write begins. Both numbers are in pages.
+#[derive(Debug)]
+struct LimitedFile {
+    limit: u32,
+    used_before: u32,
+}
 
 impl Headroom {
     /// Call this before the write. It costs nothing while the file has no limit.
@@ -136,18 +148,21 @@ impl Headroom {
         let Some(limit) = savepoint.page_limit() else {
             return Ok(Self(None));
         };
-        let (used, all) = pages(savepoint.connection())?;
+        let PageUsage { used, all } = pages(savepoint.connection())?;
         // The file can exceed the limit already, if another process has had a higher one.
-        Ok(Self(Some((limit.max(all), used))))
+        Ok(Self(Some(LimitedFile {
+            limit: limit.max(all),
+            used_before: used,
+        })))
     }
 
     /// Fails with [`Error::DiskFull`] if the write has taken reserved pages. The caller rolls it back.
     pub fn check(self, savepoint: &mut Savepoint<'_>, priority: Priority) -> Result<(), Error> {
-        let Some((limit, before)) = self.0 else {
+        let Some(LimitedFile { limit, used_before }) = self.0 else {
             return Ok(());
         };
-        let (used, _) = pages(savepoint.connection())?;
-        if used > before && limit.saturating_sub(used) < priority.reserved(limit) {
+        let used = pages(savepoint.connection())?.used;
+        if used > used_before && limit.saturating_sub(used) < priority.reserved(limit) {
             // This tells the writer thread of the refusal, even if the caller hides the error.
             savepoint.note_no_space();
             return Err(Error::DiskFull);
@@ -162,7 +177,7 @@ pub async fn check_free_space(database: &Database) -> Result<(), Error> {
         return Ok(());
     };
     let read = |snapshot: &mut Snapshot<'_>| Ok::<_, Error>(pages(snapshot.connection())?);
-    let (used, all) = database.read(Duration::MAX, read).await?;
+    let PageUsage { used, all } = database.read(Duration::MAX, read).await?;
     let limit = limit.max(all);
 
     // Each write needs several pages, so bulk writes are refused before the free pages are down to their reserve. A

@@ -1,8 +1,4 @@
 //! The counters of a handle.
-//!
-//! A *handle* is one open `Database`. A *write* or *read* is a caller's closure. A group commit runs many writes in one
-//! transaction, and a held transaction stays open over several calls. The *watcher* thread detects other processes'
-//! commits, and reads their *wakes*: rows that name the channels to notify.
 
 use esker_db_api::Counter;
 

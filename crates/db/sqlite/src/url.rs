@@ -12,8 +12,8 @@ const OPTION_NAMES: &str = "adopt, synchronous, readers, busy_timeout_ms, read_b
 impl Options {
     /// Sets the options that follow the `?` of a URL. The error says what is wrong.
     ///
-    /// Returns the value of `read_budget_ms`, if it is given. `Options` has no field for it, because each component
-    /// that uses the database, such as events or coordination, has its own time limit for reads.
+    /// Returns the value of `read_budget_ms`, if it is given. `Options` has no field for it, because each component has
+    /// its own time limit for reads.
     pub fn set_from_url(&mut self, options: &str) -> Result<Option<Duration>, String> {
         let mut read_budget = None;
         for pair in options.split('&').filter(|pair| !pair.is_empty()) {

@@ -1,10 +1,7 @@
 //! Wakes between the processes that share a file (CW-01, CW-05, CW-07).
 //!
-//! A *wake* tells the listeners of a channel that something has committed. The writer adds a row to `esker_wakes` for
-//! each channel that a transaction wakes, and the watchers of other processes read the new rows (`watcher.rs`).
-//!
-//! A *handle* is one open `Database`. Its *origin* is a random number that marks its rows. Its *watcher* is the thread
-//! that detects the commits of other handles. The handle's own listeners are woken directly, through its `WakeHub`.
+//! The writer adds a row to `esker_wakes` for each channel that a transaction wakes, and the watchers of other
+//! processes read the new rows (`watcher.rs`). A handle's own listeners are woken directly, through its `WakeHub`.
 
 use std::collections::HashSet;
 

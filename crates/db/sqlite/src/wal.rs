@@ -1,8 +1,7 @@
 //! Checkpoints, which keep the write-ahead log small and the database file complete.
 //!
-//! To *copy* the log is to run a passive checkpoint. To *restart* it is to make the next commit write from its
-//! beginning. The *writer* is the thread that commits for a *handle*, which is one open `Database`. `Shared` is the
-//! state that the handle's threads share. The log is restarted at a size limit, and copied when the store is idle.
+//! To *copy* the log is to run a passive checkpoint. The log is restarted at a size limit, and copied when the store is
+//! idle.
 //!
 //! The writer checkpoints between two commits. A separate checkpointer cannot keep up with busy readers, and a
 //! checkpoint that never blocks cannot restart the log while a reader uses it. The writer first copies the whole log to
@@ -14,9 +13,7 @@
 //! A read that takes long, such as a backup by another program, prevents the restart. Writes then continue, the log grows,
 //! and a warning names the reader (DB-03).
 //!
-//! Two pieces of evidence let a later open detect a wrong or missing log (`pairing.rs`). The *stamp* is a row that is
-//! committed before a checkpoint, and shows which log belongs to the file. The *mark* is extra bytes at the end of the
-//! database file, which say that the log has commits that the file lacks.
+//! A stamp is committed before each checkpoint, and a complete one removes the mark (`pairing.rs`).
 
 mod copier;
 mod other_writers;
@@ -29,9 +26,10 @@ use std::{
 use rusqlite::wal::CheckpointMode;
 
 use crate::{
-    Error, Options, checkpoint,
+    Error, Options,
+    checkpoint::{self, LogProgress},
+    connection::WriterConnection,
     files::size,
-    open::WriterConnection,
     options::PAGE_SIZE,
     pairing::{mark, stamp_before_checkpoint},
     shared::Shared,
@@ -46,18 +44,15 @@ const RESTART_WAIT: Duration = Duration::from_millis(50);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The time that the last copy of a removed log waits for readers.
-const SAVE_WAIT: Duration = Duration::from_secs(5);
+const REMOVED_LOG_WAIT: Duration = Duration::from_secs(5);
 
 /// The longest pause between two attempts to copy the log of an idle store.
 const MAX_COPY_DELAY: Duration = Duration::from_mins(1);
 
-/// The limit of the log, in pages, while the disk has little space.
-const LOW_SPACE_LIMIT: u64 = 256;
+const LOW_SPACE_LIMIT_PAGES: u64 = 256;
 
-/// The limit of the log, in pages, during work in the background.
-const BACKGROUND_LIMIT: u64 = 1024;
+const BACKGROUND_LIMIT_PAGES: u64 = 1024;
 
-/// The largest limit of the log, in bytes, during a bulk load.
 const MAX_BULK_LOAD_BYTES: u64 = 1 << 30;
 
 /// Decides when to checkpoint.
@@ -79,9 +74,8 @@ pub(crate) struct Checkpoints {
     copy_delay: Duration,
     /// The thread that copies a bulk load's log when it has nearly reached its limit.
     copier: Option<Copier>,
-    /// The state of the polling for other programs' commits, whose log this handle checkpoints too.
-    others: OtherWriters,
-    /// True while the writer polls for other programs' commits. False for a read-only handle, and after `end`.
+    other_writers: OtherWriters,
+    /// True while the writer polls for other programs' commits. False for a read-only handle, and after a fault.
     is_active: bool,
 }
 
@@ -103,7 +97,7 @@ impl Checkpoints {
             copy_at: None,
             copy_delay: options.idle_checkpoint,
             copier: None,
-            others: OtherWriters::new(),
+            other_writers: OtherWriters::new(),
             is_active: !options.read_only,
         };
         // A process that was killed may have left a log.
@@ -132,24 +126,23 @@ impl Checkpoints {
 
     /// The time until [`run_due`](Self::run_due) has work. `None` if it never has.
     pub(crate) fn next_due(&self) -> Option<Duration> {
-        let poll = self.is_active.then(|| self.others.until_poll());
+        let poll = self.is_active.then(|| self.other_writers.until_poll());
         poll.into_iter().chain(self.until_copy()).min()
     }
 
     /// Polls for other processes' commits and copies an idle log, if either is due.
     pub(crate) fn run_due(&mut self, db: &WriterConnection, shared: &Shared) {
-        if self.is_active && self.others.until_poll().is_zero() {
+        if self.is_active && self.other_writers.until_poll().is_zero() {
             self.run_for_others(db, shared);
         }
 
         if self.until_copy() != Some(Duration::ZERO) {
             return;
         }
-        // The check fails if a file was replaced or removed, or if an earlier fault has stopped the handle.
         if shared.check_files().is_ok() {
             self.copy(db, shared);
         } else {
-            self.end(db, shared);
+            self.stop_after_fault(db, shared);
         }
     }
 
@@ -178,26 +171,30 @@ impl Checkpoints {
     /// wait for each checkpoint.
     fn limit_in_force(&self, shared: &Shared, little_space: bool) -> u64 {
         if little_space {
-            self.limit.min(LOW_SPACE_LIMIT)
+            self.limit.min(LOW_SPACE_LIMIT_PAGES)
         } else if let Some(bulk_limit) = bulk_load_limit(shared) {
             self.limit.max(bulk_limit)
         } else if shared.wants_short_log.load(Ordering::Relaxed) {
-            self.limit.min(BACKGROUND_LIMIT)
+            self.limit.min(BACKGROUND_LIMIT_PAGES)
         } else {
             self.limit
         }
     }
 
-    /// Returns `true` if [`run`](Self::run) has a restart to attempt.
+    /// Returns `true` if [`restart_if_full`](Self::restart_if_full) has a restart to attempt.
     pub(crate) fn is_log_full(&self, shared: &Shared, little_space: bool) -> bool {
         shared.counters.wal_pages.get() >= self.limit_in_force(shared, little_space)
     }
 
     /// Restarts the log if it has reached its limit and no reader prevents it. The limit is small while the disk has little
     /// space.
-    pub(crate) fn run(&mut self, db: &WriterConnection, shared: &Arc<Shared>, little_space: bool) {
-        // A fault has stopped the handle.
-        if shared.check_intact().is_err() {
+    pub(crate) fn restart_if_full(
+        &mut self,
+        db: &WriterConnection,
+        shared: &Arc<Shared>,
+        little_space: bool,
+    ) {
+        if shared.check_no_fault().is_err() {
             return;
         }
 
@@ -268,7 +265,7 @@ impl Checkpoints {
     }
 
     /// Ends the checkpoints of a handle that a fault has stopped: a file was replaced or restored, or a flush failed.
-    pub(crate) fn end(&mut self, db: &WriterConnection, shared: &Shared) {
+    pub(crate) fn stop_after_fault(&mut self, db: &WriterConnection, shared: &Shared) {
         let has_commits = self.copy_at.take().is_some();
         self.copier = None;
         self.is_active = false;
@@ -276,8 +273,8 @@ impl Checkpoints {
         // On close, SQLite would delete whichever files now have the paths of the log and its index, or
         // repeat a failed flush.
         checkpoint::keep_log(&db.conn);
-        db.busy_timeout.set(SAVE_WAIT.min(self.busy_timeout));
-        match shared.check_intact() {
+        db.busy_timeout.set(REMOVED_LOG_WAIT.min(self.busy_timeout));
+        match shared.check_no_fault() {
             Err(Error::Replaced(_)) if has_commits => Self::save_removed_log(db, shared),
             // The file's content was replaced. Empty the log, or the next open would apply its old pages to that file.
             Err(Error::Restored(_)) => drop(shared.checkpoint(&db.conn, CheckpointMode::TRUNCATE)),
@@ -290,7 +287,7 @@ impl Checkpoints {
         let checkpoint = |mode| shared.checkpoint(&db.conn, mode);
         let saved = shared.files.may_save_log()
             && (checkpoint(CheckpointMode::TRUNCATE).is_ok()
-                || checkpoint(CheckpointMode::PASSIVE).is_ok_and(|(pages, copied)| pages == copied));
+                || checkpoint(CheckpointMode::PASSIVE).is_ok_and(LogProgress::has_copied_all));
 
         let path = shared.location.path.display();
         if saved {

@@ -8,9 +8,6 @@
 //! notification can therefore come too early, so the watcher checks a few more times after each, at growing intervals.
 //! This handle's own commits cause notifications too. After such a commit, the watcher skips to the last and longest
 //! interval.
-//!
-//! A *handle* is one open `Database`. A *wake* is a row that a commit adds to `esker_wakes`, to tell the listeners of a
-//! channel to read again. `Shared::hub` delivers wakes to the listeners of this handle.
 
 use std::{
     sync::Arc,
@@ -22,8 +19,8 @@ use rusqlite::Connection;
 
 use crate::{
     Error,
+    connection::open_reader,
     files::log_path,
-    open::open_reader,
     savepoint::data_version,
     shared::Shared,
     system::file_changes::{FileChange, FileChanges},
@@ -70,7 +67,7 @@ struct Watcher {
     shared: Arc<Shared>,
     changes: Arc<FileChanges>,
     conn: Connection,
-    /// SQLite's counter of other connections' commits, at the last check.
+    /// At the last check.
     data_version: i64,
     /// The id of the newest wake that was read.
     newest: i64,
@@ -93,7 +90,7 @@ impl Watcher {
         // A check that meets a lock is repeated later.
         conn.busy_timeout(Duration::ZERO)?;
 
-        shared.watcher.waits_for(&changes);
+        shared.watcher.register(&changes);
         Ok(Self {
             shared,
             changes,
@@ -122,9 +119,8 @@ impl Watcher {
             self.shared.options.watch_interval
         };
 
-        // The index of the next recheck in `RECHECK_INTERVALS`. At the array's length, none is left and the watcher is
-        // idle.
-        let mut checks = RECHECK_INTERVALS.len();
+        // At the array's length, no recheck is left and the watcher is idle.
+        let mut next_recheck = RECHECK_INTERVALS.len();
         while !self.shared.watcher.is_stopped() {
             if !self.shared.hub.has_listeners() {
                 // A new listener, or the closing of the handle, unparks the thread.
@@ -132,11 +128,11 @@ impl Watcher {
                 continue;
             }
 
-            let interval = RECHECK_INTERVALS.get(checks).copied();
+            let interval = RECHECK_INTERVALS.get(next_recheck).copied();
             let change = self.changes.wait(interval.unwrap_or(idle_interval));
             let change = change.map_err(|error| Error::io(&self.shared.location.path, error))?;
-            checks = match change {
-                FileChange::None => (checks + 1).min(RECHECK_INTERVALS.len()),
+            next_recheck = match change {
+                FileChange::None => (next_recheck + 1).min(RECHECK_INTERVALS.len()),
                 // The notification is probably for this handle's own commit, so one recheck is enough.
                 FileChange::Log if self.has_committed() => RECHECK_INTERVALS.len() - 1,
                 FileChange::Log | FileChange::File => 0,
@@ -149,7 +145,7 @@ impl Watcher {
             match self.check() {
                 Ok(()) => {}
                 // The database is locked. The failed check has changed no state, so one more recheck makes up for it.
-                Err(Error::Busy) => checks = checks.min(RECHECK_INTERVALS.len() - 1),
+                Err(Error::Busy) => next_recheck = next_recheck.min(RECHECK_INTERVALS.len() - 1),
                 Err(error) => return Err(error),
             }
             if change == FileChange::Log {
@@ -174,8 +170,8 @@ impl Watcher {
         }
 
         self.shared.counters.watcher_reads.increment();
-        // No listener needs the wakes up to `skipped`, which may have been pruned while the thread was parked.
-        // `origin` identifies this handle, whose own wakes the writer has already delivered.
+        // No listener needs the wakes up to `skipped`, which may have been pruned while the thread was parked. The
+        // writer has already delivered this handle's own wakes.
         let after = self.newest.max(self.shared.watcher.skipped());
         let unread = wakes::since(&self.conn, after, self.shared.origin)?;
         self.newest = unread.newest;

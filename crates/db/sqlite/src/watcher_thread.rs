@@ -1,7 +1,4 @@
 //! The watcher's thread: started with the first listener, stopped and joined with the handle.
-//!
-//! A *handle* is one open `Database`. Its *watcher* reads the *wakes* that other processes commit: numbered rows that
-//! tell the listeners of a channel to read again. Old rows are pruned. This file only controls the thread's life cycle.
 
 use std::{
     sync::{
@@ -86,7 +83,7 @@ impl WatcherThread {
 
     /// Registers the calling thread as the watcher, so that `stop` can interrupt its wait for `changes`, and `resume`
     /// can unpark it.
-    pub(crate) fn waits_for(&self, changes: &Arc<FileChanges>) {
+    pub(crate) fn register(&self, changes: &Arc<FileChanges>) {
         drop(self.changes.set(changes.clone()));
         drop(self.running.set(thread::current()));
     }

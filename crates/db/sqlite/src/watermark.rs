@@ -1,8 +1,6 @@
 //! Lets a reader wait until what it has read is on the disk (DB-22).
 //!
 //! Readers see a commit before its flush. A power cut can take it back, and its offsets would then be used again.
-//!
-//! A *handle* is one open `Database`. Other processes can commit to the same file through their own handles.
 
 use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 
@@ -34,14 +32,14 @@ impl Watermark {
         let is_own = value <= self.committed.load(SeqCst);
         shared.flushes.wait(is_own).await?;
         // The wait also ends after a failed flush, which stops the handle.
-        shared.check_intact()?;
+        shared.check_no_fault()?;
         self.flushed.fetch_max(value, SeqCst);
         Ok(())
     }
 }
 
-/// The id of the newest wake that a read has seen. A *wake* is a row that a commit adds to notify listeners. Its id
-/// grows in commit order, so once it is durable, every earlier commit is too.
+/// The id of the newest wake that a read has seen. The ids grow in commit order, so once it is durable, every earlier
+/// commit is too.
 #[derive(Debug, Clone, Copy)]
 pub struct SeenWake(i64);
 
@@ -53,7 +51,6 @@ impl SeenWake {
 
     /// Resolves when the wake's commit is durable.
     pub async fn flushed(self, database: &Database) -> Result<(), Error> {
-        // `wakes` is the handle's `Watermark` for the ids of wakes.
         database.shared().wakes.wait(database, self.0).await
     }
 }

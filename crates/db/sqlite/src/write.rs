@@ -1,7 +1,6 @@
 //! A caller's write as the writer's queue holds it: the closure, its result, and the channel back to the caller.
 //!
-//! The *writer* thread runs several waiting writes in one transaction, a *group commit*, each in its own savepoint. It
-//! calls `run`, then `fail` if the commit or its flush to disk fails, and finally `answer`.
+//! The writer calls `run`, then `fail` if the commit or its flush fails, and finally `answer`.
 
 use std::{
     any::Any,
@@ -94,14 +93,14 @@ where
         };
 
         let is_alone = self.is_alone();
-        let run = || {
+        let call = || {
             if is_alone {
                 work(savepoint)
             } else {
                 savepoint.savepoint(work)
             }
         };
-        let result = catch_unwind(AssertUnwindSafe(run))
+        let result = catch_unwind(AssertUnwindSafe(call))
             .unwrap_or_else(|panic| Err(Error::Panicked(panic_message(&*panic).to_owned()).into()));
         let kept = result.is_ok();
         self.result = Some(result);

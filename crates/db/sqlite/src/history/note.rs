@@ -2,9 +2,6 @@
 //!
 //! A restore replaces the store but leaves the note, so the note then has a later version than the store. The note
 //! is one line of three numbers. It is only a hint: it is never flushed, and it is ignored if it cannot be parsed.
-//!
-//! A *store* is Esker's database file. Its *counters* hand out numbers such as offsets and job ids. After a restore
-//! they *jump* ahead, so that no number is handed out twice (`history.rs`).
 
 use std::{
     fs::{self, File, OpenOptions},

@@ -3,7 +3,7 @@
 //! Closing any descriptor of a file drops the process's POSIX locks on that file. SQLite holds none on the log, so it
 //! is safe to open and close the log here.
 //!
-//! A log is a header followed by *frames*, each of which holds one version of a page. All fields are big-endian.
+//! A log is a header followed by frames. All fields are big-endian.
 //!
 //! - The log's header has the magic number at byte 0, the page size at 8, the salt at 16, and a checksum at 24.
 //! - A frame's header has the page number at byte 0, the database's size after a commit at 4, the log's salt at 8, and
@@ -28,7 +28,6 @@ const MAGIC: u32 = 0x377f_0682;
 /// A log with a valid header.
 pub(super) struct LogReader {
     file: File,
-    /// A random number that SQLite changes whenever it restarts the log.
     pub(super) salt: u64,
     page_size: usize,
     checksum: Checksum,

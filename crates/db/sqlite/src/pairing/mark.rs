@@ -10,8 +10,7 @@
 //! | 1 | The same from Esker 0.1.3 or older, which adds it just before the commit. The log can still be empty. |
 //! | 2 | The file is a backup that has had no complete checkpoint yet. |
 //!
-//! The *log* is SQLite's write-ahead log, and a *checkpoint* copies it to the database file. A marked file without a
-//! log has lost commits, which lets an open refuse it (`pairing.rs`).
+//! A marked file without a log has lost commits, which lets an open refuse it (`pairing.rs`).
 
 use std::ffi::c_int;
 

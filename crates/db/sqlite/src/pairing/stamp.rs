@@ -1,7 +1,6 @@
 //! The stamp, which shows whether a write-ahead log belongs to a database file (see `pairing.rs`).
 //!
-//! SQLite applies any log that it finds beside a file, even one from another store or another moment, which silently
-//! damages the data. A log *continues* a file if it holds the commits that follow the file's state.
+//! A log *continues* a file if it holds the commits that follow the file's state.
 //!
 //! The stamp is one row of `esker_schema`, named `log stamp ID PREVIOUS SALT`. Older releases ignore it.
 //!
@@ -10,16 +9,15 @@
 //! exactly those that were made in it. It skips a stamp that a restored backup has brought, and an imitation in stored
 //! content, whose author cannot know the salt.
 //!
-//! Each of the log's *frames* holds one version of a page, and a *checkpoint* copies them to the database file. Stamps
-//! form a chain, and reach the file only through the log. So a log that continues a file either made the file's stamp,
-//! or made the stamp that replaces it. A log that has only other stamps is from another moment or another store.
+//! Stamps form a chain, and reach the file only through the log. So a log that continues a file either made the file's
+//! stamp, or made the stamp that replaces it. A log that has only other stamps is from another moment or another store.
 
 use std::{collections::HashSet, io, path::Path};
 
 use rusqlite::{Connection, OptionalExtension as _, Transaction, TransactionBehavior, params};
 
 use super::log::{self, LogReader};
-use crate::{Error, checkpoint, open::connect_to_file_alone};
+use crate::{Error, checkpoint, connection::connect_to_file_alone};
 
 const PREFIX: &str = "log stamp ";
 
@@ -111,7 +109,6 @@ pub(crate) fn commit(conn: &Connection, database: &Path) -> Result<(), Error> {
         add(&tx, database)?;
         tx.commit()
     });
-    // If the cause is a failed flush to the disk, report it as such.
     committed.map_err(|cause| checkpoint::failed_flush(&cause, database).unwrap_or_else(|| cause.into()))
 }
 

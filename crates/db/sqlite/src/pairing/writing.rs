@@ -1,22 +1,13 @@
 //! Decides when the writer adds the mark and the stamps, which keep a file and its log together (see `pairing.rs`).
 //!
-//! The *log* is SQLite's write-ahead log, and a *checkpoint* copies it to the database file. A checkpoint is *complete*
-//! if it copies every commit. The next commit may then *restart* the log, which makes it a new log with a new *salt*:
-//! the random number in its header.
+//! - The mark is added after the first commit that follows a complete checkpoint. SQLite truncates it at the next one.
+//! - A stamp is made in a writer's first commit to each log ([`CommitEvidence`]), and before each checkpoint
+//!   ([`stamp_before_checkpoint`]).
 //!
-//! SQLite does not notice that a file's log is missing, and applies any log that it finds. Either mistake silently
-//! loses commits. So the *writer*, the thread that commits, leaves evidence that the next open examines:
+//! While the data version stays the same, no other process has written, so what this writer knows about the log still
+//! holds.
 //!
-//! - The *mark* is extra bytes at the end of the file, and says that the file needs its log. It is added after the
-//!   first commit that follows a complete checkpoint. SQLite truncates it at the next complete checkpoint.
-//! - A *stamp* is a row with a random id, which says which log belongs to the file. It is made in a writer's first
-//!   commit to each log ([`CommitEvidence`]), and before each checkpoint ([`stamp_before_checkpoint`]).
-//!
-//! The *data version* is SQLite's counter of other connections' commits. While it stays the same, no other process
-//! has written, so what this writer knows about the log still holds.
-//!
-//! For each transaction, the writer calls `before_begin`, `after_begin` and `commit`, in that order. `Shared` is the
-//! state that all threads of an open database share.
+//! For each transaction, the writer calls `before_begin`, `after_begin` and `commit`, in that order.
 
 use std::{
     cell::Cell,
@@ -29,8 +20,8 @@ use rusqlite::{Connection, OpenFlags};
 use super::{is_stamp_due, log, mark, stamp};
 use crate::{
     checkpoint,
+    connection::{WriterConnection, connect},
     files::size,
-    open::{WriterConnection, connect},
     savepoint::data_version,
     shared::Shared,
 };
@@ -46,8 +37,8 @@ pub(crate) struct CommitEvidence {
     complete_at: Option<i64>,
     /// The earliest time for the next attempt, if the log could not be copied completely.
     retry_at: Option<Instant>,
-    /// The data version and the number of changed rows when the transaction began.
-    began_at: (i64, u64),
+    version_at_begin: i64,
+    changes_at_begin: u64,
     /// The salt of the last log in which a commit of this writer has made a stamp.
     stamped_log: Option<u64>,
     /// The data version at which the present log was known to be `stamped_log`. While it holds, the salt need not be
@@ -82,7 +73,8 @@ impl CommitEvidence {
 
     /// Notes the data version of the transaction that has begun. Other processes may have committed meanwhile.
     pub(crate) fn after_begin(&mut self, conn: &Connection, data_version: i64) {
-        self.began_at = (data_version, conn.total_changes());
+        self.version_at_begin = data_version;
+        self.changes_at_begin = conn.total_changes();
     }
 
     /// Runs `commit`, with the stamp before it and the mark after it if they are due. `size` is that of the database file.
@@ -93,9 +85,9 @@ impl CommitEvidence {
         size: u64,
         commit: impl FnOnce() -> rusqlite::Result<()>,
     ) -> rusqlite::Result<()> {
-        let (version, changes) = self.began_at;
+        let version = self.version_at_begin;
         // A transaction that has changed no row needs neither a stamp nor the mark.
-        if changes == conn.total_changes() {
+        if self.changes_at_begin == conn.total_changes() {
             return commit();
         }
 
@@ -140,19 +132,29 @@ fn block_checkpoints(shared: &Shared) -> Option<Connection> {
     Some(reader)
 }
 
+/// This changes with each commit of any connection, except for the stamps before checkpoints.
+#[derive(Clone, Copy, PartialEq)]
+struct CommitCounters {
+    data_version: Option<i64>,
+    other_changes: u64,
+}
+
 /// Tracks the stamps that a connection makes before its checkpoints.
 pub(crate) struct Stamper {
     /// The number of rows that these stamps have changed.
     changes: Cell<u64>,
-    /// The data version and the result of `other_changes` at the last moment when no stamp was due.
-    stamped_at: Cell<(Option<i64>, u64)>,
+    /// The state at the last moment when no stamp was due.
+    stamped_at: Cell<CommitCounters>,
 }
 
 impl Stamper {
     pub(crate) fn new(conn: &Connection) -> Self {
         Self {
             changes: Cell::new(0),
-            stamped_at: Cell::new((data_version(conn).ok(), conn.total_changes())),
+            stamped_at: Cell::new(CommitCounters {
+                data_version: data_version(conn).ok(),
+                other_changes: conn.total_changes(),
+            }),
         }
     }
 
@@ -170,31 +172,30 @@ impl Stamper {
 pub(crate) fn stamp_before_checkpoint(db: &WriterConnection, shared: &Shared) -> bool {
     let WriterConnection { conn, stamper, .. } = db;
     let database = &shared.location.path;
-    // This pair changes with each commit of any connection, except for this function's stamps.
-    let state = (data_version(conn).ok(), stamper.other_changes(conn));
+    let state = CommitCounters {
+        data_version: data_version(conn).ok(),
+        other_changes: stamper.other_changes(conn),
+    };
     // Somebody has committed since the last stamp, but the log is empty. A log that was truncated no longer shows
-    // whether it had later commits, so a stamp is made in any case. `progress` begins with the log's length in pages.
-    let was_truncated = stamper.stamped_at.get() != state && matches!(checkpoint::progress(conn), Ok((0, _)));
+    // whether it had later commits, so a stamp is made in any case.
+    let was_truncated = stamper.stamped_at.get() != state
+        && checkpoint::progress(conn).is_ok_and(|progress| progress.frames == 0);
 
     if was_truncated || is_stamp_due(conn, database) {
-        // Write nothing if the files were replaced or removed.
         if shared.check_files().is_err() {
             return false;
         }
 
-        // The stamp does not wait for the write lock. The connection turns a commit into a rollback unless `may_commit`
-        // is set, which `allow_commit` does.
+        // The stamp does not wait for the write lock.
         db.busy_timeout.set(Duration::ZERO);
         db.allow_commit();
         let committed = shared.stop_on_failed_flush(stamp::commit(conn, database));
         db.may_commit.store(false, Relaxed);
         db.busy_timeout.set(shared.options.busy_timeout);
 
-        // `logged` tells the writer that a commit must be synced to disk. Nobody waits for this commit, so it must not
-        // cause a sync (DB-31).
-        db.logged.store(false, Relaxed);
-        // Count the stamp's rows, so that `other_changes` stays at `state.1`.
-        stamper.changes.set(conn.total_changes() - state.1);
+        // Nobody waits for this commit, so it must not cause a flush (DB-31).
+        db.has_grown_log.store(false, Relaxed);
+        stamper.changes.set(conn.total_changes() - state.other_changes);
         if committed.is_err() {
             return false;
         }

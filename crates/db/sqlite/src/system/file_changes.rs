@@ -2,8 +2,6 @@
 //!
 //! Nothing here opens the database file or its `-shm`, because closing a descriptor of either drops SQLite's locks. An
 //! inotify watch is set by path and is no descriptor of the file.
-//!
-//! The *watcher* thread (`watcher.rs`) waits on these notifications to detect the commits of other processes.
 
 use std::{
     io,

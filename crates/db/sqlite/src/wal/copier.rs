@@ -1,7 +1,6 @@
 //! Copies a long log to the database file while the writer goes on. The writer's own checkpoint then has only the rest to copy.
 //!
-//! The writer thread starts a copier during a bulk load, shortly before the write-ahead log reaches its limit
-//! (`wal.rs`). A *checkpoint* copies the log to the database file, and a *passive* one waits for no reader or writer.
+//! The writer thread starts a copier during a bulk load, shortly before the log reaches its limit (`wal.rs`).
 
 use std::{
     sync::Arc,
@@ -10,7 +9,7 @@ use std::{
 
 use rusqlite::OpenFlags;
 
-use crate::{Error, checkpoint, open::connect, savepoint::data_version, shared::Shared};
+use crate::{Error, checkpoint, connection::connect, savepoint::data_version, shared::Shared};
 
 /// The thread of one passive checkpoint, or `None` if it could not start. Dropping the copier waits for the thread. The
 /// thread's result is ignored, because the writer checkpoints afterwards in any case.

@@ -1,15 +1,11 @@
 //! Checkpoints the write-ahead log for other programs that write to the file and leave checkpoints to Esker (DB-18).
 //!
-//! A *checkpoint* copies the log's *frames*, each a version of one page, to the database file. A passive checkpoint
-//! waits for nobody. To *reset* the log is to checkpoint all of it in a mode that waits for readers: `RESTART` makes
-//! the next commit overwrite the log from its beginning, and `TRUNCATE` also empties its file.
+//! To *reset* the log is to checkpoint all of it in a mode that waits for readers: `RESTART` makes the next commit
+//! overwrite the log from its beginning, and `TRUNCATE` also empties its file.
 //!
-//! Esker's writer thread polls for the commits of other programs. (The thread that watches for commits cannot serve,
-//! because it runs only while a task listens for them.) The writer acts only well above the configured limit of the
-//! log, so that another Esker process restarts its own log undisturbed.
-//!
-//! This file extends the writer's `Checkpoints` (`wal.rs`), whose `limit` is that configured limit, and whose `warn_at`
-//! is the size at which the next warning is due. Both are in pages.
+//! The writer polls for the commits of other programs. The watcher cannot serve, because it runs only while a task
+//! listens. The writer acts only well above the configured limit of the log, so that another Esker process restarts its
+//! own log undisturbed.
 //!
 //! A restart is preferred, because a commit that extends the log's file takes about twice as long to flush as one that
 //! overwrites it. A file that has grown too large is truncated, because other programs set no `journal_size_limit` that
@@ -21,9 +17,10 @@ use rusqlite::wal::CheckpointMode;
 
 use super::{Checkpoints, RESTART_WAIT, warn};
 use crate::{
-    Error, checkpoint,
+    Error,
+    checkpoint::{self, LogProgress},
+    connection::{WriterConnection, page_size},
     files::{log_path, size},
-    open::{WriterConnection, page_size},
     options::PAGE_SIZE,
     pairing::stamp_before_checkpoint,
     savepoint::data_version,
@@ -36,10 +33,9 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Tracks commits made by other connections.
 pub(super) struct OtherWriters {
-    /// The time of the next poll.
     poll_at: Instant,
     interval: Duration,
-    /// SQLite's counter of other connections' commits, at the last poll.
+    /// At the last poll.
     data_version: Option<i64>,
     /// True from another connection's commit until a poll finds that the log needs no reset.
     is_pending: bool,
@@ -59,7 +55,6 @@ impl OtherWriters {
         }
     }
 
-    /// The time until the next poll.
     pub(super) fn until_poll(&self) -> Duration {
         self.poll_at.saturating_duration_since(Instant::now())
     }
@@ -80,14 +75,13 @@ impl OtherWriters {
     /// Checkpoints the whole log in this mode, so that the next commit restarts it.
     fn reset(&mut self, db: &WriterConnection, shared: &Shared, mode: CheckpointMode) -> Result<(), Error> {
         let checkpoint = |mode| shared.checkpoint(&db.conn, mode);
-        // The stamp is a small commit that shows which log belongs to the file (`pairing.rs`). A repeated attempt adds
-        // none, or a long read would let the stamps fill the log.
+        // A repeated attempt adds no stamp, or a long read would let the stamps fill the log.
         if self.copied.is_none() {
             stamp_before_checkpoint(db, shared);
         }
 
-        // First copy as much as possible without blocking anybody. `frames` is the length of the log.
-        let (frames, copied) = checkpoint(CheckpointMode::PASSIVE)?;
+        // First copy as much as possible without blocking anybody.
+        let LogProgress { frames, copied } = checkpoint(CheckpointMode::PASSIVE)?;
         // If no frame was copied since the last attempt, a long read is in the way. Waiting for it would only block
         // writers (DB-03). So give up if frames remain, and otherwise try the reset without waiting.
         let is_stuck = self.copied.replace(copied) == Some(copied);
@@ -108,33 +102,31 @@ impl OtherWriters {
 impl Checkpoints {
     /// Polls for the commits of other connections, and resets the log if they have made it too large.
     pub(super) fn run_for_others(&mut self, db: &WriterConnection, shared: &Shared) {
-        if self.others.poll(db) {
-            self.others.is_pending = true;
+        if self.other_writers.poll(db) {
+            self.other_writers.is_pending = true;
             // This schedules a checkpoint for when the store becomes idle.
             self.note_commit();
         }
-        if !self.others.is_pending {
+        if !self.other_writers.is_pending {
             return;
         }
 
         let pages = size(&log_path(&shared.location.path)) / u64::from(PAGE_SIZE);
-        // `check_files` fails if the store's files were replaced or removed, or could not be flushed. No checkpoint may
-        // run then.
         let Some(mode) = self.due_reset(db, pages).filter(|_| shared.check_files().is_ok()) else {
-            self.others.is_pending = false;
+            self.other_writers.is_pending = false;
             return;
         };
 
-        let copied_before = self.others.copied;
-        let reset = self.others.reset(db, shared, mode);
+        let copied_before = self.other_writers.copied;
+        let reset = self.other_writers.reset(db, shared, mode);
         // Postpone the next poll, so that this handle's own writes get a turn even after a slow checkpoint.
-        self.others.poll_at = Instant::now() + self.others.interval;
+        self.other_writers.poll_at = Instant::now() + self.other_writers.interval;
         match reset {
             Ok(()) => self.note_restart(shared),
             Err(error) => {
                 shared.counters.checkpoints_held_up.increment();
                 // Warn only if this attempt has made no progress, and again only when the log has doubled.
-                if self.others.copied == copied_before && pages >= self.warn_at {
+                if self.other_writers.copied == copied_before && pages >= self.warn_at {
                     self.warn_at = 2 * pages;
                     warn(&error, pages, shared);
                 }
@@ -158,7 +150,7 @@ impl Checkpoints {
 /// The size of the log's used part, in pages. It is 0 for a log that was copied completely, because the next commit
 /// restarts such a log.
 fn pages_in_use(db: &WriterConnection) -> rusqlite::Result<u64> {
-    let (frames, copied) = checkpoint::progress(&db.conn)?;
+    let LogProgress { frames, copied } = checkpoint::progress(&db.conn)?;
     if frames == copied {
         return Ok(0);
     }

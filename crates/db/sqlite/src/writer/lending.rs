@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{LONE_COMMITS, Writer};
+use super::{LONE_COMMITS_TO_FLUSH_HERE, Writer};
 use crate::{savepoint::execute, write::Write};
 
 /// Holds the writer while its thread waits for a request.
@@ -43,7 +43,7 @@ impl IdleWriter {
 impl Writer {
     fn write_here(&mut self, write: Box<dyn Write>) -> Result<(), Box<dyn Write>> {
         self.note_overlap();
-        let is_lone = self.lone_commits >= LONE_COMMITS && !self.shared.writes.is_closed();
+        let is_lone = self.lone_commits >= LONE_COMMITS_TO_FLUSH_HERE && !self.shared.writes.is_closed();
         let would_pause =
             self.yields_until.is_some_and(|until| until > Instant::now()) || self.pacer.may_pause();
         if !is_lone || would_pause || self.checkpoints.is_log_full(&self.shared, self.growth.is_stopped) {
