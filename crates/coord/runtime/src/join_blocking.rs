@@ -3,8 +3,6 @@
 //! Effects are async, but such a connection must stay on its thread. So that thread polls the caller's async work itself.
 //! The work leaves each statement in a slot and yields. The thread runs the statement, puts the result into the slot,
 //! and polls the work again.
-//!
-//! To *join* an application's transaction is to write *effects* in it: jobs, events and offsets that commit with it.
 
 use std::{
     future::poll_fn,
@@ -25,7 +23,7 @@ type StatementResult = Result<Option<String>, ForeignError>;
 enum StatementState {
     #[default]
     None,
-    Asked {
+    Requested {
         sql: String,
         parameters: Vec<Option<String>>,
     },
@@ -49,7 +47,7 @@ impl StatementSlot {
     /// Runs the statement that waits, and returns whether there was one.
     fn serve(&self, run: &mut impl FnMut(&str, &[Option<&str>]) -> StatementResult) -> bool {
         let asked = take(&mut *self.lock());
-        let StatementState::Asked { sql, parameters } = asked else {
+        let StatementState::Requested { sql, parameters } = asked else {
             return false;
         };
 
@@ -70,7 +68,7 @@ impl ForeignTransaction for StatementSlot {
         sql: &'a str,
         parameters: &'a [Option<&'a str>],
     ) -> BoxFuture<'a, StatementResult> {
-        *self.lock() = StatementState::Asked {
+        *self.lock() = StatementState::Requested {
             sql: sql.to_owned(),
             parameters: parameters.iter().map(|text| text.map(str::to_owned)).collect(),
         };

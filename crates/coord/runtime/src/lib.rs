@@ -3,8 +3,32 @@
 //! What runs on a coordination engine: the [`Store`] with its handles, the workers and the workflows. It exports all of
 //! `esker-coord-api` too.
 //!
-//! Each subject has a folder, named as in the api. The file of the same name, such as `worker.rs`, describes its modules. The
-//! handles need tokio only for background tasks, such as a worker.
+//! Each subject has a folder, named as in the api. The file of the same name, such as `worker.rs`, describes its
+//! modules. The handles need tokio only for background tasks, such as a worker.
+//!
+//! # Waiting
+//!
+//! A wake can be lost, so each loop that waits for one also polls at the engine's *safety interval*.
+//!
+//! # Workers
+//!
+//! - A worker has one or more *dispatchers*. Each claims the jobs of some queues, identifies those queues by their
+//!   indexes, and runs the handlers in its [`Executors`]. A job is *prefetched* if it is claimed before a slot is free.
+//! - An [`Attempt`] is the state of one run. Its claim expires after the job's *visibility timeout* unless it is
+//!   renewed.
+//! - To *acknowledge* a job is to record it as done. To *release* it is to give it back without counting the attempt.
+//! - After the worker's *stop*, running handlers have a *grace period* to finish.
+//! - Each worker that has a [`Consumer`] is one of its *replicas*. A handler *saves* a batch by moving the offset past
+//!   it.
+//!
+//! # Workflows
+//!
+//! - [`Step`] explains replays, orders, notes and signals.
+//! - A *call* is the handler's request for one step, and a *branch* is one of the handler's concurrent futures. The
+//!   handler *reaches* a saved step by asking for it.
+//! - The *sequencer* makes concurrent calls continue in the same order in every run: it gives a *permit* to one call at
+//!   a time, lowest `Rank` first. When the handler only waits, the job *sleeps*: its run ends, and a later one replays
+//!   it.
 
 mod admin;
 mod debug;
@@ -32,9 +56,10 @@ pub use locks::{
     lock::Lock,
 };
 pub use queues::{
+    job_handle::JobHandle,
     outbox::Outbox,
     outcome::{JobOutcome, StoredOutcome, stored_outcome},
-    queue::{JobHandle, Queue, engine_of, without_isolation},
+    queue::{Queue, engine_of, without_isolation},
     task::{Task, Tasks},
 };
 pub use schedules::{

@@ -5,8 +5,7 @@
 //! - `waiter.rs` waits in a lock's line.
 //! - `cleanup.rs` releases locks and leaves lines in the background.
 //!
-//! A *fence* is a fencing token: a number that increases with each new holder, so that late writes of an earlier holder
-//! can be rejected. A lock's *line* is its queue of waiters. A *claim* is a worker's temporary hold on a job.
+//! A lock's *line* is its queue of waiters in the database.
 
 pub(crate) mod cleanup;
 pub(crate) mod guard;

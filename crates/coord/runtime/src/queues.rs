@@ -1,5 +1,6 @@
 //! The handles of queues, outboxes and tasks (CQ-*, CO-*).
 
+pub(crate) mod job_handle;
 pub(crate) mod journal;
 pub(crate) mod keyed;
 pub(crate) mod listing;

@@ -1,8 +1,6 @@
 //! The store, from which an application gets everything else.
 //!
-//! A `Store` validates arguments and passes each call to its *engine*, which implements it on one kind of database.
-//! The first field of `Store` is that engine. The second tracks the locks that are being released in the background,
-//! which `close` waits for.
+//! A `Store` validates arguments, and passes each call to its engine.
 
 use std::{any::Any, sync::Arc, time::Duration};
 
@@ -12,7 +10,11 @@ use crate::{
     Effects, Engine, Error, ForeignTransaction, Inspection, LocalName, Lock, LockAttempt, Name, NewJob,
     Outbox, Payload, Queue, QueueOptions, Result, Schedule, Stream, Transaction, WakeReceiver, ceil_seconds,
     channels,
-    locks::{cleanup::Cleanups, lock::unique_owner, waiter::Waiter},
+    locks::{
+        cleanup::Cleanups,
+        lock::unique_owner,
+        waiter::{OwnerKind, Waiter},
+    },
     positive,
     wakes::wait::LAST_CALLS_TIMEOUT,
 };
@@ -23,7 +25,10 @@ use crate::{
 /// [`InvalidName`](crate::Error::InvalidName), [`ReservedName`](crate::Error::ReservedName) or
 /// [`InvalidOption`](crate::Error::InvalidOption).
 #[derive(Clone)]
-pub struct Store(pub(crate) Arc<dyn Engine>, pub(crate) Cleanups);
+pub struct Store {
+    pub(crate) engine: Arc<dyn Engine>,
+    pub(crate) cleanups: Cleanups,
+}
 
 impl Store {
     /// Creates a store on one of Esker's engines.
@@ -32,33 +37,36 @@ impl Store {
     }
 
     pub(crate) fn on(engine: Arc<dyn Engine>) -> Self {
-        Self(engine, Cleanups::default())
+        Self {
+            engine,
+            cleanups: Cleanups::default(),
+        }
     }
 
     /// The engine's name: `sqlite`, `postgres` or `memory`.
     pub fn kind(&self) -> &'static str {
-        self.0.kind()
+        self.engine.kind()
     }
 
     /// Returns the engine if it is of type `T`.
     pub fn engine<T: Engine>(&self) -> Option<&T> {
-        let engine: &dyn Any = &*self.0;
+        let engine: &dyn Any = &*self.engine;
         engine.downcast_ref()
     }
 
     /// Returns the engine's named counters, accumulated since it was opened.
     pub fn counters(&self) -> Vec<(&'static str, u64)> {
-        self.0.counters()
+        self.engine.counters()
     }
 
     /// Returns a handle to the named stream, which need not exist yet.
     pub fn stream(&self, name: &str) -> Result<Stream> {
-        Ok(Stream::new(self.0.clone(), Name::new(name)?))
+        Ok(Stream::new(self.engine.clone(), Name::new(name)?))
     }
 
     /// Returns a handle to the named queue, which need not exist yet. `options` apply to new jobs (CQ-01).
     pub fn queue(&self, name: &str, options: QueueOptions) -> Result<Queue> {
-        Queue::new(self.0.clone(), Name::new(name)?, options)
+        Queue::new(self.engine.clone(), Name::new(name)?, options)
     }
 
     /// Returns a handle to a queue by the name that an [inspection](Self::inspect) shows, which may be that of an outbox.
@@ -71,19 +79,19 @@ impl Store {
 
     /// Returns a handle to the named outbox, which need not exist yet (CO-01).
     pub fn outbox(&self, name: &str) -> Result<Outbox> {
-        Outbox::new(self.0.clone(), Name::new(name)?)
+        Outbox::new(self.engine.clone(), Name::new(name)?)
     }
 
     /// Begins a transaction (CT-01).
     pub async fn begin(&self) -> Result<Transaction> {
-        Ok(Transaction::new(self.0.begin().await?))
+        Ok(Transaction::new(self.engine.begin().await?))
     }
 
     /// Continues a transaction that another component, such as the event store, has begun on the same database handle.
     /// Returns `None` if `held` belongs to another handle. See [`continue_held`](crate::TransactionEngine::continue_held).
     #[doc(hidden)]
     pub fn continue_held(&self, held: Box<dyn Any + Send>) -> Option<Transaction> {
-        self.0.continue_held(held).map(Transaction::new)
+        self.engine.continue_held(held).map(Transaction::new)
     }
 
     /// Runs `work` in a transaction and commits it. An error or a panic rolls the transaction back (CT-03).
@@ -111,7 +119,7 @@ impl Store {
         if transaction.database() != self.kind() {
             return Err(Error::not_joined(self.kind(), transaction.database()));
         }
-        Ok(Effects::joined(self.0.join(Box::new(transaction))?))
+        Ok(Effects::joined(self.engine.join(Box::new(transaction))?))
     }
 
     /// Wakes the listeners of a channel in all processes (CW-01).
@@ -119,19 +127,19 @@ impl Store {
     /// Nothing is stored. Listeners on this store do not receive the payload (CW-02), but on Postgres, other
     /// clients that `LISTEN` do.
     pub async fn notify(&self, channel: &str, payload: impl Into<Payload>) -> Result<()> {
-        self.0.notify(Name::new(channel)?, payload.into()).await
+        self.engine.notify(Name::new(channel)?, payload.into()).await
     }
 
     /// Returns a receiver for the channel's future wakes (CW-01).
     pub async fn listen(&self, channel: &str) -> Result<WakeReceiver> {
-        self.0.listen(channels::notify(&Name::new(channel)?)).await
+        self.engine.listen(channels::notify(&Name::new(channel)?)).await
     }
 
     /// Returns the secret with this name, such as a signing key. If there is none yet, it stores `new` and returns that, so
     /// all processes agree on the first one (CX-11). Secrets have a table of their own, which no inspection shows. They are
     /// not encrypted.
     pub async fn secret(&self, name: &str, new: impl Into<Vec<u8>>) -> Result<Vec<u8>> {
-        self.0.secret(Name::new(name)?, new.into()).await
+        self.engine.secret(Name::new(name)?, new.into()).await
     }
 
     /// Waits for a lock that you renew and release yourself. Use this outside a tokio runtime, or if the lock must
@@ -147,8 +155,9 @@ impl Store {
         let ttl = ceil_seconds(ttl);
         positive("ttl", ttl)?;
 
-        // `true`: no other caller shares this owner.
-        Waiter::new(self, name, owner, ttl, true).wait().await
+        Waiter::new(self, name, owner, ttl, OwnerKind::Unique)
+            .wait()
+            .await
     }
 
     /// Takes a free lock that you renew and release yourself, or returns `None` at once if it is held. Use this
@@ -174,10 +183,15 @@ impl Store {
         positive("ttl", ttl)?;
 
         let asked = Instant::now();
-        Ok(match self.0.try_lock(name.clone(), owner, ttl).await? {
-            LockAttempt::Held { fence, until } => {
-                Some(Lock::new(self.0.clone(), name, fence, ttl, asked, until.wait))
-            }
+        Ok(match self.engine.try_lock(name.clone(), owner, ttl).await? {
+            LockAttempt::Held { fence, until } => Some(Lock::new(
+                self.engine.clone(),
+                name,
+                fence,
+                ttl,
+                asked,
+                until.wait,
+            )),
             LockAttempt::HeldByOther(_) => None,
         })
     }
@@ -192,8 +206,9 @@ impl Store {
         let owner = LocalName::new(owner)?;
         positive("ttl", ttl)?;
 
-        // `false`: other callers may use the same owner.
-        Waiter::new(self, name, owner, ttl, false).wait().await
+        Waiter::new(self, name, owner, ttl, OwnerKind::Shared)
+            .wait()
+            .await
     }
 
     /// Creates or updates the named schedule (CD-01, CD-03). At each boundary (due time), it enqueues `job` with
@@ -217,17 +232,17 @@ impl Store {
 
     /// Removes a schedule and returns whether it existed.
     pub async fn unschedule(&self, name: &str) -> Result<bool> {
-        self.0.unschedule(Name::new(name)?).await
+        self.engine.unschedule(Name::new(name)?).await
     }
 
     /// Returns a summary of the store: its queues, streams, locks, schedules and size (CI-01).
     pub async fn inspect(&self) -> Result<Inspection> {
-        self.0.inspect().await
+        self.engine.inspect().await
     }
 
     /// Returns `true` if all later calls will fail, because the store was closed or its database is gone (CX-09).
     pub fn is_closed(&self) -> bool {
-        self.0.is_closed()
+        self.engine.is_closed()
     }
 
     /// Closes the store and all its clones. Work that was already submitted completes, receivers end, and later
@@ -235,18 +250,18 @@ impl Store {
     ///
     /// It first waits up to five seconds for locks that are being released in the background (CL-09).
     pub async fn close(&self) {
-        self.1.wait(None, LAST_CALLS_TIMEOUT).await;
-        self.0.close().await;
+        self.cleanups.wait(None, LAST_CALLS_TIMEOUT).await;
+        self.engine.close().await;
     }
 }
 
 /// Returns the engine behind a store.
 pub fn engine(store: &Store) -> &dyn Engine {
-    &*store.0
+    &*store.engine
 }
 
 /// Like [`Store::inspect`](Store::inspect), without the streams and schedules, of which there can be millions (CI-22).
 pub async fn inspect_without_streams(store: &Store) -> Result<Inspection> {
     // `true` includes the job counts of the queues.
-    store.0.outline(true).await
+    store.engine.outline(true).await
 }

@@ -11,9 +11,6 @@
 //!    `consumer.rs` runs a consumer of a stream, under a lock and with retries.
 //! 5. `untyped.rs` has `Queue::work`, and `typed.rs` the [`Worker`](crate::Worker) for Rust. `remote.rs` serves handlers
 //!    in other processes.
-//!
-//! A *claim* is a worker's exclusive hold on a job, and expires after the job's *visibility timeout* unless it is
-//! renewed. A *slot* is the capacity for one running handler.
 
 pub(crate) mod attempt;
 pub(crate) mod consumer;

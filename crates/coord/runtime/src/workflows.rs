@@ -7,10 +7,6 @@
 //! 3. `calls.rs`: the attempt's methods that run steps, wait and spawn. `drive.rs` polls the handler that calls them.
 //! 4. `retries.rs`: steps with their own attempts and saved errors, for all languages.
 //! 5. `typed_run.rs` gives them to Rust, and `saving.rs` has `Attempt::step`.
-//!
-//! A *step* is a named value that is stored with a job, such as the result of some work, a timer or a signal. Each
-//! *run* of the job starts its handler from the top, and saved steps return their values at once: this is a *replay*. A
-//! value that the handler gets from a step is an *answer*.
 
 pub(crate) mod calls;
 mod drive;

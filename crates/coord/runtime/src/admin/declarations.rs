@@ -69,7 +69,7 @@ impl AppCode {
     pub async fn remove_undeclared(&self, store: &Store, app: Option<&str>) -> Result<Vec<Undeclared>> {
         let reason = "it needs a name, to tell its entries from those of other apps";
         let app = Name::new(app.ok_or_else(|| Error::option("the app", reason))?)?.to_string();
-        let engine = &store.0;
+        let engine = &store.engine;
         let stored = engine.owners().await?;
 
         let mut removed = Vec::new();
@@ -149,7 +149,7 @@ impl Declarations {
     pub async fn store(store: &Store, app: Option<&str>, code: AppCode) -> Result<Self> {
         app.map(Name::new).transpose()?;
         let app = app.unwrap_or(UNNAMED);
-        let stored = store.0.owners().await?;
+        let stored = store.engine.owners().await?;
         for declared in code.queues.values() {
             declared.store(app, &stored).await?;
         }

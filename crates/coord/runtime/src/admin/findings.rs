@@ -16,7 +16,7 @@ pub async fn check_counters(store: &Store, repair: bool) -> Result<Vec<LaggingCo
 
 /// Returns the database's oldest snapshot, if that is old enough for a warning.
 pub async fn old_snapshot(store: &Store) -> Result<Option<HeldSnapshot>> {
-    Ok(store.0.oldest_snapshot().await?.filter(HeldSnapshot::is_old))
+    Ok(store.engine.oldest_snapshot().await?.filter(HeldSnapshot::is_old))
 }
 
 /// Why a queue holds back jobs that are ready.

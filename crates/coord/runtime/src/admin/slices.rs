@@ -3,10 +3,6 @@
 //! An operation selects its jobs once, and keeps their ids. It then reads the sizes of the next jobs, and
 //! hands the engine as many as fit into a slice. Only that last call writes.
 //!
-//! A *slice* is the part of an operation that one transaction handles. A *redrive* makes dead jobs (those that have
-//! failed permanently) pending again, and a *purge* deletes them. A *sweep* marks expired jobs as dead. A *trim* deletes a
-//! stream's oldest events, up to an offset called the *horizon*.
-//!
 //! Jobs and events move from `unmeasured` to `measured`, and leave that only after their slice has committed.
 
 mod pacer;
@@ -67,7 +63,7 @@ enum Unmeasured {
 pub enum Trim {
     /// Those up to and including an offset (CS-08).
     UpTo(i64),
-    /// Those up to the lowest position that any of the stream's consumers (its named readers) has saved (CS-17).
+    /// Those up to the lowest offset that any of the stream's consumers has saved (CS-17).
     Consumed,
     /// All of them, and in the end the consumers too (CS-19).
     WholeStream,

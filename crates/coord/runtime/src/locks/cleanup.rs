@@ -1,10 +1,8 @@
 //! Releases locks and cancels requests in the background, with retries (CL-07, CL-09).
 //!
-//! A guard or a waiter that is dropped cannot wait for the database, so it spawns a *cleanup*. The store lists its
-//! running cleanups, so that `close` and the next attempt on the same lock can wait for them.
-//!
-//! A guard (`LockGuard`) holds a lock, and its cleanup releases the lock. A waiter has asked for a lock, and its
-//! cleanup cancels that request. If a cleanup fails, the lock still expires after its ttl (time to live).
+//! A guard or a waiter that is dropped cannot wait for the database, so it spawns a *cleanup*, which releases the
+//! guard's lock or cancels the waiter's request. The store lists its running cleanups, so that `close` and the next
+//! attempt on the same lock can wait for them. If a cleanup fails, the lock still expires after its ttl.
 
 use std::{
     collections::BTreeMap,
@@ -142,7 +140,6 @@ pub(super) async fn retry<T, F: Future<Output = Result<T>>>(
             );
             return None;
         }
-        // Only the first failure is logged.
         if backoff.taken() == 0 {
             tracing::warn!(%lock, error = error.report(), "could not release a lock; retrying");
         }
@@ -157,7 +154,7 @@ pub(super) async fn cancel_repeatedly(store: &Store, request: &LockRequest) {
         sleep(Duration::from_secs(1)).await;
         let holder = Some(request.owner.clone());
         let cancelled = store
-            .0
+            .engine
             .cancel_lock_request(request.name.clone(), request.waiter, holder);
         if cancelled.await.is_err_and(|error| !error.is_transient()) {
             return;

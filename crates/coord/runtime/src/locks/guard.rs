@@ -2,13 +2,6 @@
 //!
 //! A [`GuardRequest`] waits in the lock's line, and becomes a [`LockGuard`]. A tokio task then renews the lock.
 //!
-//! The *line* is the lock's queue of waiters in the database. A *fence* is a number that increases with each new
-//! holder. A *cleanup* is a background task that releases a lock or cancels a request. A *suspension* is a time in
-//! which the process does not run, as when the machine sleeps. `store.0` is the storage engine, and `store.1` lists the
-//! running cleanups.
-//!
-//! A request is *in doubt* if it has failed, but may have reached the database, where it could still take the lock.
-//!
 //! Invariants:
 //! - Each request has its own owner name, and each release names its fence. So no cleanup frees another holder's lock.
 //! - Until the guard exists, the request is responsible for freeing the lock. From then on, the guard is.
@@ -31,7 +24,7 @@ use super::{
     cleanup::{self, CLEANUP_WAIT, within},
     lease::Lease,
     lock::unique_owner,
-    waiter::Waiter,
+    waiter::{OwnerKind, Waiter},
 };
 use crate::{Error, LocalName, Lock, LockHold, LockRequest, Name, Result, Store, ceil_seconds, positive};
 
@@ -67,7 +60,7 @@ impl Store {
 
 /// The steps of [`Store::hold_lock`], for any name and owner. Dropping this gives up (CL-07).
 pub struct GuardRequest {
-    /// Sends the requests. If it is dropped before `hand_over`, it leaves the line and frees the lock.
+    /// Sends the requests. If it is dropped before `disable_cleanup`, it leaves the line and frees the lock.
     waiter: Waiter,
 }
 
@@ -82,8 +75,7 @@ impl GuardRequest {
             format!("{owner}-{:016x}", random(|rng| rng.u64(..)))
         });
         let owner = LocalName::new(&owner)?;
-        // `true` says that the owner is unique, which allows the waiter's cleanup to free the lock.
-        let waiter = Waiter::new(store, name, owner, ttl.max(MIN_TTL), true);
+        let waiter = Waiter::new(store, name, owner, ttl.max(MIN_TTL), OwnerKind::Unique);
         Ok(Self { waiter })
     }
 
@@ -91,7 +83,7 @@ impl GuardRequest {
     pub async fn take_if_free(&mut self) -> Result<Option<LockGuard>> {
         // A guard that was just dropped may still be releasing the lock.
         let name = &self.waiter.request.name;
-        self.waiter.store.1.wait(Some(name), CLEANUP_WAIT).await;
+        self.waiter.store.cleanups.wait(Some(name), CLEANUP_WAIT).await;
 
         let lock = self.waiter.request_out_of_turn().await?;
         self.guard(lock).await
@@ -108,9 +100,9 @@ impl GuardRequest {
     pub async fn wait(mut self) -> Result<LockGuard> {
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
         loop {
-            // `pause` waits until the lock may be free. It is skipped before the first request (`is_first`), and before
-            // a retry. `backoff.taken()` counts the failures since the last answer.
-            if backoff.taken() == 0 && !self.waiter.request.is_first {
+            // Wait until the lock may be free, unless this is the first request or the retry of a failed one.
+            let is_retry = backoff.taken() > 0;
+            if !is_retry && !self.waiter.request.is_first {
                 self.waiter.pause().await?;
             }
 
@@ -118,7 +110,7 @@ impl GuardRequest {
                 Ok(Some(guard)) => return Ok(guard),
                 Ok(None) => backoff.reset(),
                 Err(error) if error.is_transient() && !self.waiter.request.is_first => {
-                    if backoff.taken() == 0 {
+                    if !is_retry {
                         tracing::warn!(
                             lock = %self.waiter.request.name,
                             error = error.report(),
@@ -142,7 +134,7 @@ impl GuardRequest {
         }
 
         let guard = LockGuard::new(lock, &self.waiter);
-        self.waiter.hand_over();
+        self.waiter.disable_cleanup();
         Ok(Some(guard))
     }
 }
@@ -157,7 +149,7 @@ pub struct LockGuard {
     store: Store,
     /// The request that took the lock, with its name, owner and ttl.
     request: LockRequest,
-    /// `true` if an earlier request is in doubt, and so may take the lock again after its release.
+    /// See [`Waiter::is_in_doubt`]. Such a request may take the lock again after its release.
     is_in_doubt: bool,
     /// The runtime for the cleanup, because the guard may be dropped outside it.
     runtime: Handle,
@@ -288,10 +280,10 @@ impl LockGuard {
         let fence = self.fence();
         let is_in_doubt = self.is_in_doubt;
         // While `under_way` exists, `take_if_free` in this process waits for the release.
-        let under_way = store.1.begin(&request.name);
+        let under_way = store.cleanups.begin(&request.name);
         cleanup::spawn(&self.runtime, async move {
             // The release is not flushed to disk, so a power cut may undo it. The lock then expires (CL-10).
-            let release = || store.0.release_lock_unflushed(request.name.clone(), fence);
+            let release = || store.engine.release_lock_unflushed(request.name.clone(), fence);
             let released = cleanup::retry(&request.name, request.ttl, release).await;
             drop(under_way);
 

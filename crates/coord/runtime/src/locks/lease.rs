@@ -1,11 +1,7 @@
 //! Leases: the renewal of a lock or of a job's claim, and the moment at which to give it up.
 //!
-//! The holder cannot see the store's clock, so it keeps its own estimate: the current *term*. A term has an *expiry*,
-//! from which another process may have the lock or the job, and an earlier *end*, at which the holder stops its work.
-//!
-//! A *claim* is a worker's exclusive hold on a job, which lasts for the job's *visibility timeout* unless it is
-//! renewed. A process is *suspended* while it does not run, as when the machine sleeps; its timers then fire late and
-//! in any order.
+//! The holder cannot see the store's clock, so it keeps its own estimate: the current [`Term`]. While a process is
+//! *suspended*, as when the machine sleeps, it does not run, and its timers then fire late and in any order.
 //!
 //! Invariants:
 //! - A term counts from the moment of its request, so a slow answer never makes it last longer than in the store.
@@ -28,18 +24,23 @@ use crate::{BoxFuture, Error, Outcome, Result, wakes::change_signal::ChangeRecei
 /// A lock or a claim as its holder sees it, by this process's clock.
 pub(crate) struct Lease {
     term: Mutex<Term>,
-    /// The time from a renewal to the earliest moment at which another process can get the lock or the job.
-    window: Duration,
-    /// The time between a term's end and its expiry, in which the holder stops its work.
-    margin: Duration,
+    timing: LeaseTiming,
     /// The moment of the first renewal. `None` means at once.
     first_renewal: Option<Instant>,
-    /// The time from the request of one renewal to that of the next. A late answer does not lengthen it.
-    interval: Duration,
     /// Changes when the lease may have been lost, so that it is renewed at once.
     renewal_triggers: Option<ChangeReceiver>,
     /// Stands in for the timer of the first renewal.
     shared_timer: Option<SharedTimer>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct LeaseTiming {
+    /// The time from a renewal to the earliest moment at which another process can get the lock or the job.
+    pub(crate) window: Duration,
+    /// The time between a term's end and its expiry, in which the holder stops its work.
+    pub(crate) margin: Duration,
+    /// The time from the request of one renewal to that of the next. A late answer does not lengthen it.
+    pub(crate) interval: Duration,
 }
 
 type SharedTimer = Shared<BoxFuture<'static, ()>>;
@@ -57,7 +58,7 @@ struct Term {
     /// The earliest moment at which another can get the lock or the job.
     expiry: Instant,
     /// The moment at which the store's answer arrived. The store may have begun the term only then.
-    answered: Instant,
+    answered_at: Instant,
 }
 
 impl Term {
@@ -68,49 +69,59 @@ impl Term {
         Self {
             end: expiry.checked_sub(margin.min(left / 3)).unwrap_or(expiry),
             expiry,
-            answered: Instant::now(),
+            answered_at: Instant::now(),
         }
     }
 }
 
 /// The time for which a process that was suspended past the end of a term may still try to renew it, if the lease has not
 /// expired.
-const LATE_RENEWAL: Duration = Duration::from_secs(1);
+const LATE_RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Lease {
-    /// A lease that another can get at `expiry`, or `window` after a renewal. The holder stops earlier, by `margin`.
-    /// It is renewed for the first time at once, because the current term may end before the interval.
-    pub(crate) fn new(expiry: Instant, window: Duration, margin: Duration, interval: Duration) -> Self {
+    /// A lease that another can get at `expiry`. It is renewed for the first time at once, because the current term may
+    /// end before the interval.
+    pub(crate) fn new(expiry: Instant, timing: LeaseTiming) -> Self {
         Self {
-            term: Mutex::new(Term::new(expiry, Instant::now(), margin)),
-            window: window.min(LONGEST_SLEEP),
-            margin,
+            term: Mutex::new(Term::new(expiry, Instant::now(), timing.margin)),
+            timing: LeaseTiming {
+                window: timing.window.min(LONGEST_SLEEP),
+                margin: timing.margin,
+                interval: timing.interval.min(LONGEST_SLEEP),
+            },
             first_renewal: None,
-            interval: interval.min(LONGEST_SLEEP),
             renewal_triggers: None,
             shared_timer: None,
         }
     }
 
-    /// The lease of a claim that was requested at `asked`. It is renewed `heartbeats` times in each visibility timeout.
+    /// The lease of a claim that was requested at this time. It is renewed `heartbeats` times in each visibility
+    /// timeout.
     ///
     /// A claim is still valid in the second of its deadline, so it lasts at least as long as its visibility timeout.
-    pub(crate) fn of_claim(asked: Instant, visibility_timeout_s: i64, heartbeats: u32) -> Self {
+    pub(crate) fn of_claim(requested_at: Instant, visibility_timeout_s: i64, heartbeats: u32) -> Self {
         let window = Duration::from_secs(u64::try_from(visibility_timeout_s).unwrap_or(0)).min(LONGEST_SLEEP);
         // Stop early by a tenth of the window, and at most a second: dropping the job's handler takes a moment, and a
         // timer can be late.
         let margin = (window / 10).min(Duration::from_secs(1));
         let interval = window / heartbeats;
         Self {
-            first_renewal: Some(asked + interval),
-            ..Self::new(asked + window, window, margin, interval)
+            first_renewal: Some(requested_at + interval),
+            ..Self::new(
+                requested_at + window,
+                LeaseTiming {
+                    window,
+                    margin,
+                    interval,
+                },
+            )
         }
     }
 
     /// Postpones the first renewal until an interval of the current term has passed.
     pub(crate) fn renewed_when_due(self) -> Self {
         // The time that is left of a full term when its renewal is due.
-        let left_then = self.window.saturating_sub(self.interval);
+        let left_then = self.timing.window.saturating_sub(self.timing.interval);
         Self {
             first_renewal: self.term().expiry.checked_sub(left_then),
             ..self
@@ -154,7 +165,7 @@ impl Lease {
 
     /// Returns `true` while the store may still accept a write, even if the holder has had to stop its work.
     pub(crate) fn may_be_valid(&self) -> bool {
-        self.term().answered.elapsed() < self.window
+        self.term().answered_at.elapsed() < self.timing.window
     }
 
     /// Runs `work` until the lease ends. `None` means that it has ended. The work is never polled after that, not even if
@@ -172,16 +183,16 @@ impl Lease {
     }
 
     /// Renews the lease at each interval, and sooner after a failure or a trigger. `renew` asks the store, and returns
-    /// whether the lock or claim is still held. `failed` is told of each error that will be retried.
+    /// whether the lock or claim is still held.
     ///
     /// Returns `Ok` when the lock or claim is lost. Returns the last error when the lease ends without a renewal,
     /// even if the store does not answer.
     pub(crate) async fn keep<F: Future<Output = Result<bool>>>(
         &self,
         renew: impl Fn() -> F,
-        failed: impl Fn(&Error),
+        on_retried_error: impl Fn(&Error),
     ) -> Result<()> {
-        let mut renewing = pin!(self.renew_regularly(renew, failed));
+        let mut renewing = pin!(self.renew_regularly(renew, on_retried_error));
         poll_fn(|cx| match renewing.as_mut().poll(cx) {
             // After a suspension, the caller's own work may be woken before any timer of the lease.
             Poll::Pending if self.has_expired() => Poll::Ready(Ok(())),
@@ -194,7 +205,7 @@ impl Lease {
     async fn renew_regularly<F: Future<Output = Result<bool>>>(
         &self,
         renew: impl Fn() -> F,
-        failed: impl Fn(&Error),
+        on_retried_error: impl Fn(&Error),
     ) -> Result<()> {
         let mut next_renewal = self.first_renewal;
         let mut renewal_triggers = self.renewal_triggers.clone();
@@ -220,13 +231,15 @@ impl Lease {
 
             // Retry until the end of the term. After a suspension that end may have passed, so the renewal gets at
             // least until `late`, but never beyond the expiry.
-            let late = now + LATE_RENEWAL.min(self.interval / 2);
+            let late = now + LATE_RENEWAL_TIMEOUT.min(self.timing.interval / 2);
             let until = end.max(late.min(expiry));
-            let Some(asked) = renew_with_retries(until, self.interval, &renew, &failed).await? else {
+            let Some(asked) =
+                renew_with_retries(until, self.timing.interval, &renew, &on_retried_error).await?
+            else {
                 return Ok(());
             };
-            self.set_term(Term::new(asked + self.window, asked, self.margin));
-            next_renewal = Some(asked + self.interval);
+            self.set_term(Term::new(asked + self.timing.window, asked, self.timing.margin));
+            next_renewal = Some(asked + self.timing.interval);
         }
     }
 
@@ -245,7 +258,7 @@ async fn renew_with_retries<F: Future<Output = Result<bool>>>(
     until: Instant,
     interval: Duration,
     renew: &impl Fn() -> F,
-    failed: &impl Fn(&Error),
+    on_retried_error: &impl Fn(&Error),
 ) -> Result<Option<Instant>> {
     let mut backoff = Backoff::default();
     let mut last = Error::database("no answer in time", Outcome::Unknown);
@@ -260,7 +273,7 @@ async fn renew_with_retries<F: Future<Output = Result<bool>>>(
         match renewal {
             Ok(held) => return Ok(held.then_some(asked)),
             Err(error) if error.is_transient() => {
-                failed(&error);
+                on_retried_error(&error);
                 last = error;
             }
             Err(error) => return Err(error),
@@ -346,7 +359,14 @@ mod tests {
 
     /// A lock with a ttl of 30 s, which is renewed every 10 s.
     fn lock() -> Lease {
-        Lease::new(stop_time() + 3 * THIRD, 3 * THIRD, THIRD, THIRD)
+        Lease::new(
+            stop_time() + 3 * THIRD,
+            LeaseTiming {
+                window: 3 * THIRD,
+                margin: THIRD,
+                interval: THIRD,
+            },
+        )
     }
 
     fn kept(answer: impl Fn(u32) -> Option<Result<bool>>) -> (Result<()>, Duration) {
@@ -407,7 +427,7 @@ mod tests {
                     let lease = Lease::of_claim(stop_time(), timeout, heartbeats);
                     let (ended, after) = keep(&lease, |asked| (asked <= renewals).then_some(Ok(true)));
                     ended.unwrap_err();
-                    let window = lease.window;
+                    let window = lease.timing.window;
                     let expires = window + window / heartbeats * renewals;
                     assert!(after < expires, "{after:?} of {expires:?}");
                     assert!(after + window / 5 > expires, "{after:?} of {expires:?}");

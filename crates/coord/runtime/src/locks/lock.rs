@@ -1,7 +1,7 @@
 //! The plain lock, which its owner renews and releases explicitly (CL-01 to CL-04).
 //!
-//! A lock expires after its *ttl* (time to live) unless it is renewed. The store counts whole seconds on its own clock,
-//! so this file keeps a cautious estimate of the expiry on the process's clock. A `Lease` times the automatic renewals.
+//! The store counts whole seconds on its own clock, so this file keeps a cautious estimate of the expiry on the
+//! process's clock. A [`Lease`] times the automatic renewals.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -10,7 +10,7 @@ use std::{
 
 use esker_db_api::{Instant, LONGEST_SLEEP, random};
 
-use super::lease::Lease;
+use super::lease::{Lease, LeaseTiming};
 use crate::{Engine, Error, Name, Result, positive, renewable};
 
 /// A lock that its owner holds until it expires or is released with [`release`](Self::release). Dropping this value
@@ -92,8 +92,12 @@ impl Lock {
     /// Returns the lease with which [`keep_lease`](Self::keep_lease) renews the lock for `ttl`.
     pub(super) fn lease(&self, ttl: i64) -> Lease {
         let third = Self::margin(ttl);
-        // The same third is both the margin before the expiry and the interval between renewals.
-        Lease::new(self.expires(), shortest(seconds(ttl)), third, third)
+        let timing = LeaseTiming {
+            window: shortest(seconds(ttl)),
+            margin: third,
+            interval: third,
+        };
+        Lease::new(self.expires(), timing)
     }
 
     /// Renews the lock at the times that `lease` sets, and logs failed attempts. Returns as `keep` does.

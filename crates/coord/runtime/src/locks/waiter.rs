@@ -4,12 +4,6 @@
 //! *reserved* for the waiters ahead. If they do not take it in time, they seem to be frozen, and this waiter
 //! *overtakes* them.
 //!
-//! The *line* is the lock's queue of waiters in the database. A *wake* is a hint, sent at each release, that may be
-//! lost. A *fence* is a number that increases with each new holder. The *owner* is the name under which a waiter holds
-//! the lock. A request is *in doubt* if it has failed in a way that leaves its effect unknown, as with a lost
-//! connection. A *cleanup* is a background task that cancels the request of a dropped waiter. `store.0` is the storage
-//! engine, and `store.1` lists the running cleanups.
-//!
 //! Invariants:
 //! - The first waiter polls more often than any reservation lasts, so a lost wake never costs it its turn.
 //! - A waiter overtakes only at the fence for which it has waited. Each new holder begins a new reservation.
@@ -30,7 +24,8 @@ use crate::{
 /// The longest time between two requests, because a wake can be lost.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The polling interval of the first waiter. It is shorter than every [`reservation`], so a lost wake costs no turn.
+/// The polling interval of the first waiter. It is shorter than every [`reservation_time`], so a lost wake costs no
+/// turn.
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The time between two requests for a lock that is about to expire.
@@ -41,7 +36,7 @@ const STANDSTILL_PER_WAITER: Duration = Duration::from_millis(2);
 
 /// The time for which a waiter leaves a free lock to those ahead: 600 ms with one waiter ahead, 675 ms with two, and
 /// always at most 750 ms. It grows with `ahead`, so that the earliest waiter overtakes first.
-fn reservation(ahead: u32) -> Duration {
+fn reservation_time(ahead: u32) -> Duration {
     Duration::from_millis(750 - 150 / u64::from(ahead.max(1)))
 }
 
@@ -60,19 +55,32 @@ async fn line_has_moved(wakes: &mut WakeReceiver, ahead: u32) -> Result<()> {
     Ok(())
 }
 
+/// Whether other waiters may use the same owner name. A waiter with a shared one never frees the lock.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OwnerKind {
+    Unique,
+    Shared,
+}
+
+/// A free lock that is left to the waiters ahead.
+#[derive(Clone, Copy)]
+struct Reservation {
+    last_fence: i64,
+    /// When this waiter first saw it.
+    since: Instant,
+}
+
 /// One caller's wait for a lock. If it is dropped in a tokio runtime, it leaves the line. It also frees the lock if a
 /// request has taken it, but the caller has not received it.
 pub(crate) struct Waiter {
     pub(super) store: Store,
     pub(super) request: LockRequest,
-    /// `false` if other waiters may hold the lock under the same owner. This waiter then never frees the lock.
     has_unique_owner: bool,
     /// The request that is under way. The cleanup waits for its answer, so that the cancellation cannot arrive first.
     in_flight: Option<BoxFuture<'static, Result<LockReply>>>,
     last_reply: Option<LockReply>,
-    /// The last fence of the free lock, and the moment at which this waiter first saw it reserved for others.
-    reserved_since: Option<(i64, Instant)>,
-    /// `true` if a request has failed, but may have taken effect or may still do so.
+    reservation: Option<Reservation>,
+    /// True if a request is *in doubt*: it has failed, but may have taken effect or may still do so.
     pub(super) is_in_doubt: bool,
     /// `true` if the store may have this waiter in the line or as the holder.
     needs_cleanup: bool,
@@ -83,7 +91,7 @@ pub(crate) struct Waiter {
 }
 
 impl Waiter {
-    pub(crate) fn new(store: &Store, name: Name, owner: LocalName, ttl: i64, has_unique_owner: bool) -> Self {
+    pub(crate) fn new(store: &Store, name: Name, owner: LocalName, ttl: i64, owner_kind: OwnerKind) -> Self {
         Self {
             store: store.clone(),
             request: LockRequest {
@@ -94,10 +102,10 @@ impl Waiter {
                 is_first: true,
                 overtakes_after: None,
             },
-            has_unique_owner,
+            has_unique_owner: owner_kind == OwnerKind::Unique,
             in_flight: None,
             last_reply: None,
-            reserved_since: None,
+            reservation: None,
             is_in_doubt: false,
             needs_cleanup: false,
             wakes: None,
@@ -109,7 +117,7 @@ impl Waiter {
     pub(crate) async fn wait(mut self) -> Result<Lock> {
         loop {
             if let Some(lock) = self.request().await? {
-                self.hand_over();
+                self.disable_cleanup();
                 return Ok(lock);
             }
             self.pause().await?;
@@ -118,7 +126,7 @@ impl Waiter {
 
     /// Takes the lock if it is this waiter's turn, and otherwise stands in the line.
     pub(super) async fn request(&mut self) -> Result<Option<Lock>> {
-        let engine = self.store.0.clone();
+        let engine = self.store.engine.clone();
         let request = self.request.clone();
         self.send(Box::pin(async move { engine.request_lock(request).await }))
             .await
@@ -126,7 +134,7 @@ impl Waiter {
 
     /// Takes the lock if it is free, whoever waits for it.
     pub(super) async fn request_out_of_turn(&mut self) -> Result<Option<Lock>> {
-        let engine = self.store.0.clone();
+        let engine = self.store.engine.clone();
         let request = self.request.clone();
         let attempt = async move { engine.try_lock(request.name, request.owner, request.ttl).await };
         let lock = self
@@ -168,7 +176,7 @@ impl Waiter {
             until.wait
         };
         Ok(Some(Lock::new(
-            self.store.0.clone(),
+            self.store.engine.clone(),
             name,
             fence,
             ttl,
@@ -177,8 +185,8 @@ impl Waiter {
         )))
     }
 
-    /// Disables the cleanup. Call this when the caller gets the lock, and so becomes responsible for releasing it.
-    pub(super) fn hand_over(&mut self) {
+    /// Call this when the caller gets the lock, and so becomes responsible for releasing it.
+    pub(super) fn disable_cleanup(&mut self) {
         self.needs_cleanup = false;
     }
 
@@ -189,9 +197,8 @@ impl Waiter {
             return Ok(());
         }
 
-        // `limit` is the longest time to wait, and `expiry` the time at which the holder's lock expires. `expiry.wait`
-        // is the time that was left until then.
-        let (ahead, limit, expiry) = match self.last_reply {
+        // `expiry.wait` is the time that was left until the holder's lock expires.
+        let (ahead, longest_pause, expiry) = match self.last_reply {
             Some(LockReply::HeldByOther { expiry, ahead }) if expiry.wait.is_zero() => {
                 (ahead, EXPIRY_PAUSE, None)
             }
@@ -203,8 +210,8 @@ impl Waiter {
             Some(LockReply::Held { .. }) | None => return Ok(()),
         };
 
-        let timer = sleep(limit);
-        let expired = until(&*self.store.0, expiry);
+        let timer = sleep(longest_pause);
+        let expired = until(&*self.store.engine, expiry);
         let woken = async {
             match &mut self.wakes {
                 Some(wakes) => line_has_moved(wakes, ahead).await,
@@ -228,7 +235,7 @@ impl Waiter {
 
     /// Returns whether listening has begun. Without it, the waiter polls.
     async fn listen(&mut self) -> bool {
-        let listening = self.store.0.listen(lock_channel(&self.request.name));
+        let listening = self.store.engine.listen(lock_channel(&self.request.name));
         self.wakes = within(FIRST_POLL_INTERVAL, listening).await.and_then(Result::ok);
         self.wakes.is_some()
     }
@@ -236,11 +243,10 @@ impl Waiter {
     /// Returns the time for which the lock stays reserved for those ahead. The first call with a new fence starts that
     /// time.
     fn reservation_left(&mut self, last_fence: i64, ahead: u32) -> Duration {
-        let known = self.reserved_since.filter(|(fence, _)| *fence == last_fence);
-        let (_, since) = *self
-            .reserved_since
-            .insert(known.unwrap_or((last_fence, Instant::now())));
-        reservation(ahead).saturating_sub(since.elapsed())
+        let known = self.reservation.filter(|known| known.last_fence == last_fence);
+        let since = known.map_or_else(Instant::now, |known| known.since);
+        self.reservation = Some(Reservation { last_fence, since });
+        reservation_time(ahead).saturating_sub(since.elapsed())
     }
 }
 
@@ -259,7 +265,7 @@ impl Drop for Waiter {
         let mut last_reply = self.last_reply;
         // The store lists this cleanup until `under_way` is dropped, so that a new request for the lock can wait for
         // it.
-        let under_way = store.1.begin(&request.name);
+        let under_way = store.cleanups.begin(&request.name);
         cleanup::spawn(runtime, async move {
             if let Some(in_flight) = in_flight {
                 let reply = within(CLEANUP_WAIT, in_flight).await;
@@ -271,8 +277,11 @@ impl Drop for Waiter {
             // otherwise stay taken until it expires.
             let may_hold = is_in_doubt || matches!(last_reply, Some(LockReply::Held { .. }));
             let holder = (may_hold && has_unique_owner).then(|| request.owner.clone());
-            let cancel =
-                || (store.0).cancel_lock_request(request.name.clone(), request.waiter, holder.clone());
+            let cancel = || {
+                store
+                    .engine
+                    .cancel_lock_request(request.name.clone(), request.waiter, holder.clone())
+            };
             if holder.is_some() {
                 cleanup::retry(&request.name, request.ttl, cancel).await;
             } else {

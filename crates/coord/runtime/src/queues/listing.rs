@@ -20,7 +20,7 @@ impl Store {
         for key in [&query.tenant, &query.key].into_iter().flatten() {
             Name::check_key(key)?;
         }
-        self.0.list_jobs(query).await
+        self.engine.list_jobs(query).await
     }
 }
 

@@ -1,7 +1,6 @@
 //! Outboxes: deliveries that commit together with the writes that cause them (CO-*).
 //!
-//! A *delivery* is a job that sends something to an external system. Enqueued in the application's transaction, it
-//! exists only if that transaction commits. A worker then runs it, and retries it after a failure.
+//! A delivery that is enqueued in the application's transaction exists only if that transaction commits.
 
 use std::{sync::Arc, time::Duration};
 

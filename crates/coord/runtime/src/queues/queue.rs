@@ -1,17 +1,12 @@
-//! Queues and the handles of claimed jobs (CQ-*).
-//!
-//! A *claim* is a worker's exclusive hold on a job until a deadline. The worker *acknowledges* a job that is done,
-//! which deletes it. A job that has failed permanently or expired is *dead*, and stays stored. All other jobs are
-//! *live*.
+//! The handle of a queue (CQ-*).
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use esker_db_api::{Instant, random};
-use serde::de::DeserializeOwned;
 
 use crate::{
-    Admission, CheckedJob, Claim, ClaimEnd, Claimed, Effects, Engine, Exchange, Job, LocalName, Name, NewJob,
-    QueueOptions, Result, StepReset, WakeReceiver, backoff, ceil_seconds, channels, clamp_limit, positive,
+    Admission, CheckedJob, Claim, Effects, Engine, Exchange, Job, JobHandle, LocalName, Name, NewJob,
+    QueueOptions, Result, StepReset, WakeReceiver, channels, clamp_limit,
 };
 
 /// A handle to a queue, with the options for new jobs. Cloning is cheap.
@@ -20,10 +15,8 @@ pub struct Queue {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) name: Name,
     options: QueueOptions,
-    /// True if this handle's workers isolate a job that may have crashed a worker: they run its last attempt while no
-    /// other job runs, so that another crash is the job's own. False if handlers cannot kill the worker's process
-    /// (CJ-21).
-    pub(crate) isolates: bool,
+    /// True if this handle's workers run a suspect alone. False if handlers cannot kill the worker's process (CJ-21).
+    pub(crate) isolates_suspects: bool,
 }
 
 impl Queue {
@@ -33,7 +26,7 @@ impl Queue {
             engine,
             name,
             options,
-            isolates: true,
+            isolates_suspects: true,
         })
     }
 
@@ -115,7 +108,7 @@ impl Queue {
     pub async fn ack_batch<'h>(&self, handles: impl IntoIterator<Item = &'h JobHandle>) -> Result<usize> {
         let claims: Vec<Claim> = handles
             .into_iter()
-            .filter(|handle| handle.job.queue == self.name)
+            .filter(|handle| handle.job().queue == self.name)
             .map(|handle| handle.claim.clone())
             .collect();
         if claims.is_empty() {
@@ -218,144 +211,14 @@ pub(crate) fn new_token() -> i64 {
     random(|rng| rng.i64(1..))
 }
 
-/// A claimed job.
-///
-/// Its methods take effect only while the claim is valid, that is, until the deadline passes or the job is
-/// cancelled. After that, they change nothing and return `false` (CQ-03).
-pub struct JobHandle {
-    pub(crate) engine: Arc<dyn Engine>,
-    job: Job,
-    /// Identifies this claim to the store, by the job's id, the worker's name and a random token.
-    pub(crate) claim: Claim,
-    /// The moment before the claim was requested, by this process's clock.
-    pub(crate) asked: Instant,
-}
-
-impl JobHandle {
-    pub(crate) fn new(
-        engine: Arc<dyn Engine>,
-        Claimed { job, token }: Claimed,
-        worker: LocalName,
-        asked: Instant,
-    ) -> Self {
-        Self {
-            engine,
-            claim: Claim {
-                id: job.id,
-                worker,
-                token,
-            },
-            job,
-            asked,
-        }
-    }
-
-    /// The job, as it was right after the claim.
-    pub fn job(&self) -> &Job {
-        &self.job
-    }
-
-    /// Decodes the payload as JSON. A decoding error does not end the claim, so call [`fail`](Self::fail) in that
-    /// case (CQ-10).
-    pub fn payload_as<T: DeserializeOwned>(&self) -> Result<T> {
-        self.job.payload_as()
-    }
-
-    /// Acknowledges the job as done, which deletes it.
-    pub async fn ack(&self) -> Result<bool> {
-        let acked = self.engine.ack(self.queue(), vec![self.claim.clone()]).await?;
-        Ok(acked.first() == Some(&true))
-    }
-
-    /// Acknowledges the job inside a transaction (CJ-01). The job is done only if the transaction commits.
-    ///
-    /// Returns `false` if the claim is no longer valid. Roll the transaction back in that case, because another
-    /// worker may run the job again.
-    pub async fn ack_in(&self, effects: &mut Effects<'_>) -> Result<bool> {
-        let acked = effects
-            .engine()
-            .ack(self.queue(), vec![self.claim.clone()])
-            .await?;
-        Ok(acked.first() == Some(&true))
-    }
-
-    /// Returns the claim token, which lets another program or a stored procedure acknowledge the job: pass it with
-    /// the job's id to `ack_job` in SQL (CJ-04). Each claim of the job has a different token.
-    pub fn token(&self) -> i64 {
-        self.claim.token
-    }
-
-    /// Reports a failure, and retries the job after `delay` seconds or after the default back-off (CQ-04). If no
-    /// attempts are left, the job becomes dead.
-    ///
-    /// The error is stored with the job. For an [`Error`](crate::Error), pass its [`report`](crate::Error::report),
-    /// which includes the cause.
-    pub async fn retry(&self, error: Option<&str>, delay: Option<i64>) -> Result<bool> {
-        let delay = delay.unwrap_or_else(|| backoff(self.job.attempts, self.job.options.backoff_base_s));
-        let error = error.map(str::to_owned);
-        self.end(ClaimEnd::Retry { error, delay }).await
-    }
-
-    /// Like [`retry`](Self::retry), with a delay that is rounded up to whole seconds.
-    pub async fn retry_in(&self, error: Option<&str>, delay: Duration) -> Result<bool> {
-        self.retry(error, Some(ceil_seconds(delay))).await
-    }
-
-    /// Reports a permanent failure, which makes the job dead. For an [`Error`](crate::Error), pass its
-    /// [`report`](crate::Error::report), which includes the cause.
-    pub async fn fail(&self, error: Option<&str>) -> Result<bool> {
-        self.end(ClaimEnd::Fail(error.map(str::to_owned))).await
-    }
-
-    /// Releases the job back to the queue. It becomes pending again, and the attempt does not count.
-    pub async fn release(&self) -> Result<bool> {
-        self.end(ClaimEnd::Release).await
-    }
-
-    /// Puts the job off for `delay` seconds, at least one. The attempt does not count (CQ-15).
-    pub async fn snooze(&self, delay: i64) -> Result<bool> {
-        self.end(ClaimEnd::Snooze(delay.max(1))).await
-    }
-
-    /// Like [`snooze`](Self::snooze), with a delay that is rounded up to whole seconds.
-    pub async fn snooze_for(&self, delay: Duration) -> Result<bool> {
-        self.snooze(ceil_seconds(delay)).await
-    }
-
-    /// Moves the deadline to `extend` seconds from now. `extend` must be positive.
-    pub async fn heartbeat(&self, extend: i64) -> Result<bool> {
-        positive("extend", extend)?;
-        self.engine
-            .heartbeat(self.queue(), self.claim.clone(), extend)
-            .await
-    }
-
-    /// Like [`heartbeat`](Self::heartbeat), with a duration that is rounded up to whole seconds.
-    pub async fn heartbeat_for(&self, extend: Duration) -> Result<bool> {
-        self.heartbeat(ceil_seconds(extend)).await
-    }
-
-    async fn end(&self, end: ClaimEnd) -> Result<bool> {
-        let ending = self
-            .engine
-            .end_claim(self.queue(), self.claim.clone(), end.with_short_error(), None);
-        Ok(ending.await?.is_some())
-    }
-
-    pub(crate) fn queue(&self) -> Name {
-        self.job.queue.clone()
-    }
-}
-
 /// Returns the engine behind a queue, and the name that it has there.
 pub fn engine_of(queue: &Queue) -> (&dyn Engine, crate::Name) {
     (&*queue.engine, queue.name.clone())
 }
 
-/// Turns off isolation for this handle of a queue. With isolation, a job that may have crashed its worker's process
-/// next runs alone (CJ-21). Workers that start a process for each job do not need that, because a crash cannot harm
-/// other jobs.
+/// Lets the workers of this handle run suspects like any other job (CJ-21). This is for workers that start a process
+/// for each job, where a crash cannot harm other jobs.
 pub fn without_isolation(mut queue: Queue) -> Queue {
-    queue.isolates = false;
+    queue.isolates_suspects = false;
     queue
 }

@@ -45,18 +45,18 @@ impl Queue {
 impl Store {
     /// Stops a schedule from firing, and returns whether it exists (CD-04). It stays paused when it is added again.
     pub async fn pause_schedule(&self, name: &str) -> Result<bool> {
-        self.0.pause_schedule(Name::new(name)?, true).await
+        self.engine.pause_schedule(Name::new(name)?, true).await
     }
 
     /// Lets a paused schedule fire again from its next due time on, and returns whether it exists. Missed due times get
     /// no job.
     pub async fn resume_schedule(&self, name: &str) -> Result<bool> {
-        self.0.pause_schedule(Name::new(name)?, false).await
+        self.engine.pause_schedule(Name::new(name)?, false).await
     }
 
     /// Returns the settings of all queues, and the paused schedules.
     pub async fn controls(&self) -> Result<Controls> {
-        let mut controls = self.0.controls().await?;
+        let mut controls = self.engine.controls().await?;
         let paused = all_schedules(self, ScheduleQuery::default().paused(true)).await?;
         controls.paused_schedules = paused.into_iter().map(|schedule| schedule.name).collect();
         Ok(controls)

@@ -115,7 +115,7 @@ impl DeclaredSchedules {
             return Ok(());
         }
 
-        let stored = self.store.0.owners().await?;
+        let stored = self.store.engine.owners().await?;
         let in_use = declared_schedules(&self.store).await?;
         let mut left = Vec::new();
         for name in &self.dropped {
@@ -128,7 +128,7 @@ impl DeclaredSchedules {
             let retract = || {
                 let name = Name::trusted(name.as_str());
                 self.store
-                    .0
+                    .engine
                     .retract_schedule(name, owner.to_owned(), options.declaration)
             };
             if !in_use.contains(name) && retract().await? {
@@ -147,7 +147,7 @@ impl DeclaredSchedules {
     pub(crate) async fn run(mut self, stop: &CancellationToken) -> Result<()> {
         let store = self.store.clone();
         let names = self.declared.iter().map(|schedule| schedule.name.to_string());
-        let presence = Presence::of_schedules(store.0.clone(), names.collect());
+        let presence = Presence::of_schedules(store.engine.clone(), names.collect());
 
         let result = select_biased! {
             result = pin!(run_all_schedules(&store, stop).fuse()) => result,
@@ -188,7 +188,7 @@ impl DeclaredSchedules {
         presence.renew().await?;
         let lifetime = Duration::from_secs(WORKER_TTL_S.unsigned_abs()).saturating_sub(RENEWAL_INTERVAL / 2);
         if renewed_at.is_none_or(|at| at.elapsed() >= lifetime) {
-            self.store(&self.store.0.owners().await?).await?;
+            self.store(&self.store.engine.owners().await?).await?;
         }
         Ok(began)
     }
@@ -209,7 +209,7 @@ pub async fn run_all_schedules(store: &Store, stop: &CancellationToken) -> Resul
 }
 
 async fn wait_for_first_schedule(store: &Store) -> Result<()> {
-    let mut wakes = store.0.listen(channels::schedules()).await?;
+    let mut wakes = store.engine.listen(channels::schedules()).await?;
     while store
         .schedules(ScheduleQuery::default().limit(1))
         .await?

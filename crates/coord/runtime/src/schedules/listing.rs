@@ -13,13 +13,13 @@ impl Store {
         if !query.after.is_empty() {
             Name::new(&query.after)?;
         }
-        self.0.schedules(query).await
+        self.engine.schedules(query).await
     }
 
     /// Looks up a schedule.
     pub async fn get_schedule(&self, name: &str) -> Result<Option<StoredSchedule>> {
         let query = ScheduleQuery::default().prefix(Name::new(name)?.as_str());
-        let mut first = self.0.schedules(query.limit(1)).await?;
+        let mut first = self.engine.schedules(query.limit(1)).await?;
         Ok(first.pop().filter(|schedule| schedule.name == name))
     }
 }

@@ -52,7 +52,7 @@ impl Queue {
 impl Store {
     pub(crate) async fn store_schedule(&self, schedule: CheckedSchedule) -> Result<Schedule> {
         let name = schedule.name.clone();
-        let next = self.0.schedule(schedule).await?;
+        let next = self.engine.schedule(schedule).await?;
         let next = next.ok_or_else(|| taken_name(name.as_str()))?;
         Ok(Schedule::new(self.clone(), name, next))
     }

@@ -1,11 +1,8 @@
 //! The runner of the schedules (CD-02).
 //!
-//! Any number of runners compete for one lock, and its holder is the *leader*. The leader fires the schedules that are
-//! due, and sleeps until the next boundary or a change of the schedules. Each firing checks the lock's fence in its own
-//! transaction, so a leader that has lost the lock fires nothing (CD-03).
-//!
-//! A *boundary* is a time at which a schedule is due, and to *fire* the schedule is to enqueue its job. A *fence* is a
-//! number that grows each time the lock is acquired anew. `self.0` is the store's engine.
+//! Any number of runners compete for one lock, and its holder is the *leader*. The leader *fires* the schedules that
+//! are due, which enqueues their jobs, and sleeps until the next boundary or a change of the schedules. Each firing
+//! checks the lock's fence in its own transaction, so a leader that has lost the lock fires nothing (CD-03).
 
 use std::{convert::Infallible, pin::pin, process, time::Duration};
 
@@ -52,14 +49,14 @@ pub async fn fire_due_schedules(store: &Store) -> Result<()> {
 
     let requested_at = Instant::now();
     if let LockAttempt::Held { fence, until } = store
-        .0
+        .engine
         .try_lock(name.clone(), new_owner(options)?, options.ttl_s)
         .await?
     {
         // One call fires a limited number of jobs, so repeat it until it fires none.
-        while let Firing::Fired { jobs: 1.., .. } = store.0.fire_schedules(name.clone(), fence).await? {}
+        while let Firing::Fired { jobs: 1.., .. } = store.engine.fire_schedules(name.clone(), fence).await? {}
         Lock::new(
-            store.0.clone(),
+            store.engine.clone(),
             name,
             fence,
             options.ttl_s,
@@ -147,8 +144,8 @@ impl Store {
         stop: &CancellationToken,
     ) -> Result<()> {
         // Listen before the first read, so that no change is missed between them.
-        let wakes = self.0.listen(channels::schedules()).await?;
-        let mut waiting = WorkWaiter::new(self.0.clone(), wakes);
+        let wakes = self.engine.listen(channels::schedules()).await?;
+        let mut waiting = WorkWaiter::new(self.engine.clone(), wakes);
         let Some(lock) = self
             .acquire_leader_lock(options.ttl_s, owner, &mut waiting, stop)
             .await?
@@ -188,9 +185,9 @@ impl Store {
         while !stop.is_cancelled() {
             let requested_at = Instant::now();
             // `stop` must not interrupt this call, or the lock could be taken and never released.
-            match self.0.try_lock(name.clone(), owner.clone(), ttl).await? {
+            match self.engine.try_lock(name.clone(), owner.clone(), ttl).await? {
                 LockAttempt::Held { fence, until } => {
-                    let lock = Lock::new(self.0.clone(), name, fence, ttl, requested_at, until.wait);
+                    let lock = Lock::new(self.engine.clone(), name, fence, ttl, requested_at, until.wait);
                     return Ok(Some(lock));
                 }
                 // The lock is about to expire.
@@ -214,9 +211,12 @@ impl Store {
     async fn fire(&self, lock: &Lock, waiting: &mut WorkWaiter) -> Result<Infallible> {
         let mut logged_unknown = Vec::new();
         // Repair the schedules that are too far ahead because the clock was set back (CX-14).
-        self.0.rewind_schedules().await?;
+        self.engine.rewind_schedules().await?;
         loop {
-            let fired = self.0.fire_schedules(lock.name.clone(), lock.fence()).await?;
+            let fired = self
+                .engine
+                .fire_schedules(lock.name.clone(), lock.fence())
+                .await?;
             let Firing::Fired { jobs, next, unknown } = fired else {
                 return Err(Error::LeadershipLost);
             };
@@ -234,7 +234,7 @@ impl Store {
 
             if jobs > 0 {
                 // This counts a lost wake if only the periodic poll has ended the last wait.
-                waiting.found();
+                waiting.note_work_found();
                 tracing::debug!(jobs, "schedules fired");
             }
             if waiting.wait(next).await == Woken::Closed {

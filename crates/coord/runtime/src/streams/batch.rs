@@ -1,8 +1,6 @@
 //! The events that a consumer's handler gets in one call, and the save that ends its work (CS-12, CS-13).
 //!
-//! A *consumer* is a named reader of a stream. Its stored *offset* is the position of the last event that it has
-//! handled. To *save* a batch is to move that offset past the batch, with a compare-and-set. Several workers, its
-//! *replicas*, may have the same consumer, and an operator may move it with a *seek*.
+//! The save is a compare-and-set of the consumer's offset, because another replica or a seek may have moved it.
 
 use std::fmt;
 

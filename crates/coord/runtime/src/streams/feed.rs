@@ -1,26 +1,26 @@
 //! Lets the subscriptions of one stream share their reads and their waits (CS-20 to CS-22).
 //!
-//! A *stream* is an append-only log of events, which an *engine* (a database backend) stores. A *feed* is the shared
-//! state of a stream's subscriptions, and each subscription is one of its *readers*. A reader's *position* is the
-//! offset of the last event that it has read. A *page* is the result of one read.
+//! A [`Feed`] is the shared state of a stream's subscriptions, and each subscription is a [`FeedReader`].
 //!
 //! A reader calls `read`, and then `advance_to` if it got events, or `wait` if it got none. A feed has no task. Each
 //! read and each wait is a shared future that any reader can drive, so a cancelled or frozen reader delays no other.
 //!
-//! A *wake* is a hint that the stream has changed, and the time between two wakes is a *round*. Wakes can be lost, so a
-//! round also ends after a fixed *safety interval*. The feeds of an engine then ask for their newest offsets at the same
-//! moment, so that these calls share a statement. A stream that has not grown needs no read.
+//! The time between two wakes is a *round*. Wakes can be lost, so a round also ends after the safety interval. The
+//! feeds of an engine then ask for their newest offsets at the same moment, so that these calls share a statement. A
+//! stream that has not grown needs no read.
 //!
 //! # Invariants
 //!
 //! - An empty page is valid only for the round in which its read began, because a later commit ends that round. A safety
 //!   poll that finds nothing newer renews it.
-//! - A page with events is valid in any round, because events never change. But they may have been trimmed (deleted)
-//!   since, so the page serves only the readers that were there when its read began.
+//! - A page with events is valid in any round, because events never change. But they may have been trimmed since, so
+//!   the page serves only the readers that were there when its read began.
+
+mod shared_error;
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, VecDeque, btree_map::Entry},
-    error, fmt,
     future::{pending, poll_fn},
     mem,
     pin::pin,
@@ -35,6 +35,7 @@ use futures_util::{
     select_biased,
 };
 
+use self::shared_error::own_error;
 use crate::{
     BoxFuture, Budget, Error, Name, ReadFrom, Result, Stream, StreamEvent, WakeReceiver, wakes::wait::Woken,
 };
@@ -77,17 +78,15 @@ struct FeedState {
     /// True if this round began because the safety interval passed. If a waiting reader now finds events, their wake
     /// was lost.
     lacks_wake: bool,
-    /// The number of reads that have begun.
-    reads: u64,
-    /// The reads in progress, by the offset after which they read.
-    running: BTreeMap<i64, WeakShared<PageRead>>,
+    reads_begun: u64,
+    /// By the offset after which they read.
+    running_reads: BTreeMap<i64, WeakShared<PageRead>>,
     /// The pages that some reader has not passed, in the order of their arrival.
     pages: VecDeque<Arc<Page>>,
     /// An empty page, which shows where the stream ends. The feed keeps the one that serves the most readers: that of
     /// the latest round, and within it the lowest offset.
     end: Option<Arc<Page>>,
-    /// The number of readers at each position.
-    positions: BTreeMap<i64, usize>,
+    readers_by_position: BTreeMap<i64, usize>,
 }
 
 /// The reason why a round has ended.
@@ -110,8 +109,7 @@ struct Page {
     /// The offset after which it has read.
     after: i64,
     events: Vec<StreamEvent>,
-    /// The total size of the events' payloads.
-    bytes: usize,
+    payload_bytes: usize,
 }
 
 /// One reader's place in the feed of its stream.
@@ -138,9 +136,9 @@ impl FeedReader {
         };
 
         let mut state = lock(&feed.state);
-        *state.positions.entry(0).or_default() += 1;
+        *state.readers_by_position.entry(0).or_default() += 1;
         let round = state.round;
-        let earlier_reads = state.reads;
+        let earlier_reads = state.reads_begun;
         drop(state);
 
         Ok(Self {
@@ -158,7 +156,7 @@ impl FeedReader {
 
     /// Moves to an arbitrary offset. The events then come only from reads that begin after this call.
     pub(super) fn restart_after(&mut self, offset: i64) {
-        self.earlier_reads = lock(&self.feed.state).reads;
+        self.earlier_reads = lock(&self.feed.state).reads_begun;
         self.move_to(offset);
     }
 
@@ -200,7 +198,7 @@ impl FeedReader {
 
     /// Waits for a wake since the last wait. If wakes can be lost, it waits no longer than the safety interval.
     ///
-    /// Returns `Woken::Look` if the caller should read again.
+    /// Returns `Woken::ReadAgain` if the caller should read again.
     pub(super) async fn wait(&mut self) -> Woken {
         loop {
             let round_end = {
@@ -208,7 +206,7 @@ impl FeedReader {
                 if state.round > self.round {
                     self.round = state.round;
                     self.has_waited = true;
-                    return Woken::Look;
+                    return Woken::ReadAgain;
                 }
                 let round_end = state
                     .round_end
@@ -247,7 +245,7 @@ impl FeedReader {
 
     fn move_to(&mut self, position: i64) {
         let mut state = lock(&self.feed.state);
-        *state.positions.entry(position).or_default() += 1;
+        *state.readers_by_position.entry(position).or_default() += 1;
         state.leave(mem::replace(&mut self.position, position));
     }
 }
@@ -296,25 +294,25 @@ impl Feed {
 
     /// Returns the running read after this offset, or begins one. It is dropped with its last reader.
     fn join_read(self: &Arc<Self>, state: &mut FeedState, after: i64) -> Shared<PageRead> {
-        if let Some(read) = state.running.get(&after).and_then(WeakShared::upgrade) {
+        if let Some(read) = state.running_reads.get(&after).and_then(WeakShared::upgrade) {
             return read;
         }
 
-        state.reads += 1;
+        state.reads_begun += 1;
         let feed = Arc::clone(self);
-        let number = state.reads;
+        let number = state.reads_begun;
         let round = state.round;
         let read = async move {
             let events = read_page(&feed.stream, after).await;
             let mut state = lock(&feed.state);
-            state.running.remove(&after);
+            state.running_reads.remove(&after);
 
             let events = events?;
             let page = Arc::new(Page {
                 number,
                 round,
                 after,
-                bytes: events.iter().map(|event| event.payload.as_bytes().len()).sum(),
+                payload_bytes: events.iter().map(|event| event.payload.as_bytes().len()).sum(),
                 events,
             });
             state.keep(Arc::clone(&page));
@@ -322,7 +320,9 @@ impl Feed {
         };
 
         let read = read.boxed().shared();
-        state.running.extend(read.downgrade().map(|read| (after, read)));
+        state
+            .running_reads
+            .extend(read.downgrade().map(|read| (after, read)));
         read
     }
 
@@ -391,9 +391,9 @@ impl FeedState {
     /// Keeps a page for other readers. The oldest pages are evicted to stay within the limits.
     fn keep(&mut self, page: Arc<Page>) {
         if page.events.is_empty() {
-            // Prefer the later round, and then the lower offset. The `after` values are on swapped sides, so that the
-            // lower one wins.
-            let is_better = |end: &Arc<Page>| (page.round, end.after) >= (end.round, page.after);
+            // Prefer the later round, and then the lower offset.
+            let is_better =
+                |end: &Arc<Page>| (page.round, Reverse(page.after)) >= (end.round, Reverse(end.after));
             if self.end.as_ref().is_none_or(is_better) {
                 self.end = Some(page);
             }
@@ -408,21 +408,29 @@ impl FeedState {
 
     fn keeps_too_much(&self) -> bool {
         let events: usize = self.pages.iter().map(|page| page.events.len()).sum();
-        let bytes: usize = self.pages.iter().map(|page| page.bytes).sum();
+        let bytes: usize = self.pages.iter().map(|page| page.payload_bytes).sum();
         events > MAX_KEPT_EVENTS || bytes > Budget::BYTES
     }
 
     /// Removes a reader from a position, and drops what no reader needs any more.
     fn leave(&mut self, position: i64) {
-        let readers = self.positions.get_mut(&position).expect("each reader is counted");
+        let readers = self
+            .readers_by_position
+            .get_mut(&position)
+            .expect("each reader is counted");
         *readers -= 1;
         if *readers > 0 {
             return;
         }
 
-        self.positions.remove(&position);
-        self.running.remove(&position);
-        let slowest = self.positions.keys().next().copied().unwrap_or(i64::MAX);
+        self.readers_by_position.remove(&position);
+        self.running_reads.remove(&position);
+        let slowest = self
+            .readers_by_position
+            .keys()
+            .next()
+            .copied()
+            .unwrap_or(i64::MAX);
         self.pages
             .retain(|page| page.events.last().is_some_and(|last| last.offset > slowest));
     }
@@ -451,35 +459,4 @@ fn until_last_tick(first_tick: Instant, interval: Duration) -> Duration {
 /// Ignores poisoning, because no change of the state can be left half done.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Gives one reader its own copy of a shared read's error.
-fn own_error(error: Arc<Error>) -> Error {
-    Arc::try_unwrap(error).unwrap_or_else(|error| match *error {
-        Error::Closed => Error::Closed,
-        Error::Conflict(_) => Error::Conflict(Box::new(SharedCause(error))),
-        _ => {
-            let outcome = error.outcome();
-            Error::database(SharedCause(error), outcome)
-        }
-    })
-}
-
-/// Stands for the cause of an error that several readers get.
-#[derive(Debug)]
-struct SharedCause(Arc<Error>);
-
-impl fmt::Display for SharedCause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match error::Error::source(&*self.0) {
-            Some(cause) => write!(f, "{cause}"),
-            None => write!(f, "{}", self.0),
-        }
-    }
-}
-
-impl error::Error for SharedCause {
-    fn source(&self) -> Option<&(dyn error::Error + 'static)> {
-        error::Error::source(&*self.0)?.source()
-    }
 }

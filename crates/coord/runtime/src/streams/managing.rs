@@ -1,8 +1,4 @@
 //! Listing streams, moving consumers, and deleting consumers, events and streams (CS-16 to CS-19, CS-26, CI-22).
-//!
-//! A *consumer* is a named reader of a stream, and its saved *offset* is the position of the last event that it has
-//! handled. A *projection* is data that it derives from the events. Working *in slices* means using many short
-//! transactions, so that other writes can run in between.
 
 use crate::{
     ConsumerChange, ConsumerDeletion, ConsumerQuery, ConsumerStatus, Error, LocalName, MAX_LISTED_CONSUMERS,
@@ -179,14 +175,14 @@ impl Store {
         // behind `after` and before every later name. A NUL is cut off, because PostgreSQL refuses it.
         let first = format!("{}\u{1}", after.split('\0').next().unwrap_or_default());
         let limit = u32::try_from(limit.max(0)).unwrap_or(u32::MAX);
-        self.0.inspect_streams(first, limit).await
+        self.engine.inspect_streams(first, limit).await
     }
 }
 
 /// Returns the consumers that need attention most, in that order.
 pub async fn slowest_consumers(store: &Store) -> crate::Result<Vec<ConsumerStatus>> {
     store
-        .0
+        .engine
         .consumer_statuses(ConsumerQuery::Slowest, MAX_LISTED_CONSUMERS)
         .await
 }

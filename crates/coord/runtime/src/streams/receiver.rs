@@ -1,7 +1,4 @@
 //! The receiver with which a consumer follows a stream (CS-07).
-//!
-//! A *consumer* is a named reader whose *offset*, the position of its last handled event, is saved in the store. A
-//! *wake* is a hint that the stream has changed. A *trim* deletes a stream's oldest events.
 
 use std::collections::VecDeque;
 
@@ -60,7 +57,7 @@ impl EventReceiver {
     /// Waits for the next event. Returns `None` if the store was closed or can deliver no more wakes. After an error,
     /// the next call retries after a pause, which grows from 20 ms to 5 s.
     pub async fn recv(&mut self) -> Option<Result<StreamEvent>> {
-        let mut woken = false;
+        let mut may_have_moved_back = false;
         loop {
             if let Some(event) = self.next() {
                 return Some(Ok(event));
@@ -70,10 +67,9 @@ impl EventReceiver {
                 backoff.wait().await;
             }
             let filled = match self.feed.read().await {
-                Ok(events) => self.fill(events, woken).await,
+                Ok(events) => self.fill(events, may_have_moved_back).await,
                 Err(error) => Err(error),
             };
-            // Keep the back-off, or start one, after an error. Clear it after a success.
             self.backoff = filled.is_err().then(|| self.backoff.take().unwrap_or_default());
 
             match filled {
@@ -82,7 +78,7 @@ impl EventReceiver {
                     if self.feed.wait().await == Woken::Closed {
                         return None;
                     }
-                    woken = true;
+                    may_have_moved_back = true;
                 }
                 Err(Error::Closed) => return None,
                 Err(error) => return Some(Err(error)),
@@ -190,9 +186,9 @@ impl EventReceiver {
     /// Buffers a page that was read, and returns `false` if the caller has to wait for a wake.
     ///
     /// A seek wakes the stream too. So if the page is empty after a wake, this checks whether the consumer was moved back.
-    async fn fill(&mut self, events: Vec<StreamEvent>, woken: bool) -> Result<bool> {
+    async fn fill(&mut self, events: Vec<StreamEvent>, may_have_moved_back: bool) -> Result<bool> {
         let Some(last) = events.last() else {
-            return if woken {
+            return if may_have_moved_back {
                 self.follow_move_back().await
             } else {
                 Ok(false)

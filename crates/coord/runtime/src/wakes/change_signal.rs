@@ -1,7 +1,7 @@
 //! Tells any number of futures in this process that something has changed.
 //!
-//! tokio's `watch` does the same, but wakes its receivers in a random order, which would keep Esker's deterministic
-//! simulation tests from repeating a run.
+//! tokio's `watch` does the same, but wakes its receivers in a random order, which would keep the simulation tests from
+//! being repeatable.
 
 use std::sync::{
     Arc,
@@ -30,7 +30,7 @@ impl ChangeSignal {
     pub(crate) fn subscribe(&self) -> ChangeReceiver {
         ChangeReceiver {
             shared: Arc::clone(&self.0),
-            seen: self.0.changes.load(SeqCst),
+            seen_changes: self.0.changes.load(SeqCst),
         }
     }
 }
@@ -39,13 +39,12 @@ impl ChangeSignal {
 #[derive(Clone)]
 pub(crate) struct ChangeReceiver {
     shared: Arc<Shared>,
-    /// The count of changes that this receiver has seen.
-    seen: u64,
+    seen_changes: u64,
 }
 
 impl ChangeReceiver {
     pub(crate) fn has_changed(&self) -> bool {
-        self.shared.changes.load(SeqCst) != self.seen
+        self.shared.changes.load(SeqCst) != self.seen_changes
     }
 
     /// Waits for a change that this receiver has not seen, and marks all as seen.
@@ -55,6 +54,6 @@ impl ChangeReceiver {
         if !self.has_changed() {
             notified.await;
         }
-        self.seen = self.shared.changes.load(SeqCst);
+        self.seen_changes = self.shared.changes.load(SeqCst);
     }
 }

@@ -1,9 +1,6 @@
 //! Waiting for work: for a wake, a time or the safety interval (CQ-07, CW-05).
 //!
-//! On PostgreSQL, a wake can be lost. Each waiting loop therefore also polls, at the *safety interval*.
-//!
-//! A *wake* is a hint that something has committed. The *store's clock* is the one by which the engine dates jobs and
-//! locks, and may differ from this process's.
+//! The *store's clock* is the one by which the engine dates jobs and locks. It may differ from this process's.
 
 use std::{future::pending, sync::Arc, time::Duration};
 
@@ -41,8 +38,8 @@ pub(crate) fn safety_interval(engine: &dyn Engine) -> BoxFuture<'static, ()> {
 /// The reason for which a wait ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Woken {
-    /// There may be work: read again.
-    Look,
+    /// There may be work.
+    ReadAgain,
     /// The source of wakes has ended.
     Closed,
 }
@@ -72,20 +69,20 @@ impl WorkWaiter {
         self.lacks_wake = false;
         select_biased! {
             wake = self.wakes.recv().fuse() => match wake {
-                Some(_) => Woken::Look,
+                Some(_) => Woken::ReadAgain,
                 None => Woken::Closed,
             },
-            () = due.fuse() => Woken::Look,
+            () = due.fuse() => Woken::ReadAgain,
             () = safety.fuse() => {
                 self.lacks_wake = true;
-                Woken::Look
+                Woken::ReadAgain
             }
         }
     }
 
     /// Records that there was work after the last wait. If only the safety interval had ended that wait, this counts a
     /// lost wake in the engine's statistics.
-    pub(crate) fn found(&mut self) {
+    pub(crate) fn note_work_found(&mut self) {
         if std::mem::take(&mut self.lacks_wake) {
             self.engine.note_lost_wake();
         }

@@ -1,17 +1,12 @@
 //! A consumer that a worker runs, in Rust or in another language (CS-13 to CS-15).
 //!
-//! Each worker that has the consumer is a *replica*, and waits for the consumer's lock. The holder reads batches, and
-//! passes them to the handler.
+//! Each replica waits for the consumer's lock. The holder reads batches, and passes them to the handler.
 //!
 //! The lock only keeps the replicas from duplicating work. Events take effect once because of two other rules:
 //!
 //! - Each batch begins at the stored offset. A replica keeps no position of its own.
 //! - A batch's save fails unless the stored offset is still that one (CS-12), and the stored version is the
 //!   replica's (CS-28).
-//!
-//! A *consumer* is a named reader of a stream. Its stored *offset* is the position of the last event that it has
-//! handled, and a handler *saves* a batch by moving that offset past it. A *wake* is a hint that the stream has
-//! changed.
 
 pub(crate) mod options;
 mod progress;
@@ -92,17 +87,17 @@ impl Consumer {
     pub async fn run(&self, handler: &impl BatchHandler, until: &ConsumerStop) -> Result<()> {
         let mut progress = ConsumerProgress::new(self);
         let mut backoff = Backoff::default();
-        let mut has_arrived = false;
+        let mut is_registered = false;
         loop {
-            let standing_by = async {
+            let locking = async {
                 // Only a start takes over, so that an operator can lower the version under a running replica.
-                if !has_arrived {
-                    self.arrive().await?;
-                    has_arrived = true;
+                if !is_registered {
+                    self.register().await?;
+                    is_registered = true;
                 }
-                self.stand_by().await
+                self.wait_for_lock().await
             };
-            let lock = match until.stop.run_until_cancelled(standing_by).await {
+            let lock = match until.stop.run_until_cancelled(locking).await {
                 Some(Ok(lock)) => lock,
                 Some(Err(error)) => {
                     self.warn_if_transient(error)?;
@@ -121,7 +116,7 @@ impl Consumer {
     /// Handles batches until none is left or a single event has failed. A larger batch that fails is *narrowed*: its
     /// events are retried one at a time. This is for tests, so it takes no lock, and does not back off (CJ-30).
     pub async fn run_ready(&self, handler: &impl BatchHandler) -> Result<ReadyBatches> {
-        self.arrive().await?;
+        self.register().await?;
         let mut progress = ConsumerProgress::new(self);
         let mut ready = ReadyBatches::default();
         while !ready.is_stuck
@@ -142,11 +137,11 @@ impl Consumer {
 
     /// Stores the consumer if it is missing, so that trimming the stream keeps its events (CS-17), and takes it over from
     /// a lower version.
-    async fn arrive(&self) -> Result<()> {
+    async fn register(&self) -> Result<()> {
         let mut progress = ConsumerProgress::new(self);
         progress.load().await?;
         let (stream, consumer, version) = (self.stream.name(), self.name.as_str(), self.options.version);
-        if progress.control.version >= version {
+        if progress.access.version >= version {
             return Ok(());
         }
 
@@ -182,7 +177,7 @@ impl Consumer {
             stream = self.stream.name(),
             consumer = self.name.as_str(),
             version = self.options.version,
-            stored_version = progress.control.version,
+            stored_version = progress.access.version,
             "this worker is shut out, because the consumer has another version; after a rollback, run `esker stream set-version`"
         );
         let mut waiting = WorkWaiter::new(self.stream.engine.clone(), self.stream.listen().await?);
@@ -197,7 +192,7 @@ impl Consumer {
     }
 
     /// Waits for this replica's version, and then for the consumer's lock.
-    async fn stand_by(&self) -> Result<LockGuard> {
+    async fn wait_for_lock(&self) -> Result<LockGuard> {
         self.wait_for_version().await?;
 
         let lock = Name::consumer_lock(self.stream.name(), self.name.as_str());
@@ -329,8 +324,7 @@ async fn wait_for_batch(
 
     loop {
         if let Some(batch) = progress.next_batch().await? {
-            // If the wait has ended without a wake, this counts a lost wake in the statistics.
-            waiting.found();
+            waiting.note_work_found();
             return Ok(Some(batch));
         }
         if progress.is_shut_out() {
@@ -353,7 +347,7 @@ async fn wait_for_move(progress: &mut ConsumerProgress<'_>, waiting: &mut WorkWa
 
 async fn wait_for_wake(waiting: &mut WorkWaiter) -> Result<()> {
     match waiting.wait(None).await {
-        Woken::Look => Ok(()),
+        Woken::ReadAgain => Ok(()),
         Woken::Closed => Err(Error::Closed),
     }
 }

@@ -1,9 +1,7 @@
 //! Reports the jobs that a worker's claims have marked as dead (CJ-46).
 //!
-//! A worker *claims* ready jobs from a queue, and then holds each until a deadline. The same request marks jobs as
-//! *dead* (permanently failed) if they have expired, or if the deadline of their last attempt has passed, which counts
-//! as a crash. No handler runs for those jobs, so this module passes them to the worker's *observers*: its metrics and
-//! its error hooks.
+//! A claim also marks jobs as dead if they have expired, or if the deadline of their last attempt has passed, which
+//! counts as a crash. No handler runs for those jobs, so this module passes them to the worker's [`Observers`].
 //!
 //! The request returns the dead jobs without their payloads. The payloads are read one at a time, concurrently with
 //! the loop that claims jobs, so a backlog of expired jobs does not delay other jobs.
@@ -27,7 +25,7 @@ use super::{
 };
 use crate::{Claimed, Engine, Job, JobHandle, LocalName, Payload, locks::lease::Lease};
 
-/// The claim token in a dead job's handle. A token identifies one claim of a job, and a real one is never 0.
+/// The claim token in a dead job's handle. A real token is never 0.
 const NO_CLAIM: i64 = 0;
 
 /// The dead jobs that a worker has yet to report. Dropping this reports them without their payloads.
@@ -36,8 +34,7 @@ pub(super) struct Deaths {
     worker: LocalName,
     observers: Observers,
     unreported: Mutex<VecDeque<Job>>,
-    /// Signals that `unreported` has new jobs.
-    has_more: Notify,
+    has_unreported: Notify,
 }
 
 impl Deaths {
@@ -47,14 +44,14 @@ impl Deaths {
             worker,
             observers,
             unreported: Mutex::default(),
-            has_more: Notify::new(),
+            has_unreported: Notify::new(),
         }
     }
 
     pub(super) fn add(&self, jobs: Vec<Job>) {
         if !jobs.is_empty() {
             self.unreported().extend(jobs);
-            self.has_more.notify_one();
+            self.has_unreported.notify_one();
         }
     }
 
@@ -66,7 +63,7 @@ impl Deaths {
     ) -> T {
         let reporting = async {
             loop {
-                self.has_more.notified().await;
+                self.has_unreported.notified().await;
                 self.report_all(give_up).await;
             }
         };
@@ -123,12 +120,10 @@ impl Deaths {
             is_dead: true,
         };
 
-        // Observers take an `Attempt` (one run of a job), so build one without a real claim. Its lease, which tracks
-        // the claim's deadline, has a timeout of 0 seconds, so the number of heartbeats (1) does not matter. The
-        // attempt needs no real stop signal, and no queue (`None`).
+        // Observers take an `Attempt`, so build one whose claim has ended already.
         let claimed = Claimed { job, token: NO_CLAIM };
         let handle = JobHandle::new(self.engine.clone(), claimed, self.worker.clone(), Instant::now());
-        let ended = Lease::of_claim(handle.asked, 0, 1);
+        let ended = Lease::of_claim(handle.requested_at, 0, 1);
         let attempt = Attempt::new(handle, ended, CancellationToken::new(), None);
         attempt.facts.failure.get_or_init(|| failure);
         self.observers

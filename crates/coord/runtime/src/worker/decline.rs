@@ -26,8 +26,7 @@ pub fn decline(job: &Job, error: &str, limit_s: i64) -> Option<JobError> {
     let previous = first_line(job.last_error.as_deref().unwrap_or_default());
 
     // If the last error is this reason without `DECLINED_PREFIX`, the wait is over and an attempt has failed for the
-    // same reason. The retries do not wait again. A dead job that is revived (a redrive) does wait, because that resets
-    // the attempts.
+    // same reason. The retries do not wait again. A redriven job does wait, because a redrive resets the attempts.
     if job.attempts > 1 && previous == reason {
         return None;
     }
@@ -51,9 +50,9 @@ pub fn decline(job: &Job, error: &str, limit_s: i64) -> Option<JobError> {
     }
 
     let left = end - now;
-    // `limit_s - left` is the time waited so far. The delay is a quarter of it, so offers become rarer as the wait goes
-    // on.
-    let delay = (limit_s.saturating_sub(left) / 4).clamp(MIN_DELAY_S, MAX_DECLINE_DELAY_S);
+    // Offers become rarer as the wait goes on.
+    let waited = limit_s.saturating_sub(left);
+    let delay = (waited / 4).clamp(MIN_DELAY_S, MAX_DECLINE_DELAY_S);
     refusal(job, reason, end, delay.min(left))
 }
 
@@ -67,7 +66,7 @@ pub(crate) fn refusal(job: &Job, reason: &str, end: i64, delay: i64) -> Option<J
 /// Returns the longest wait in each of these queues that has one (CI-21).
 pub async fn worker_waits(store: &Store, queues: Vec<Name>) -> Result<BTreeMap<String, WorkerWait>> {
     let mut waits: BTreeMap<String, WorkerWait> = BTreeMap::new();
-    for job in store.0.declined_jobs(queues).await? {
+    for job in store.engine.declined_jobs(queues).await? {
         if let Some(wait) = job.wait()
             && waits
                 .get(&job.queue)

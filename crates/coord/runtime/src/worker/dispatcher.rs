@@ -1,16 +1,7 @@
 //! The dispatcher, which runs the jobs of any number of queues in shared slots (CQ-18).
 //!
-//! A worker consists of one or more dispatchers, whatever the language of its handlers. The handlers run in
-//! *executors*: the dispatcher's own process, or other processes. The *engine* is the database backend.
-//!
-//! A *slot* is the capacity for one job, and a *claim* is a worker's temporary hold on a job. Three parts run
-//! concurrently: the claim loop (`claim_loop.rs`) claims jobs and sends them through a channel, `run_jobs` runs their
-//! handlers, and `background` does the maintenance. After the *stop*, nothing more is claimed, and running handlers
-//! have a *grace period* to finish.
-//!
-//! *Isolation* means that a *suspect*, a job that may have crashed a worker, has its last attempt alone (CJ-21).
-//! Another crash then cannot use up the last attempts of other jobs. A *prefetched* job is claimed before a slot is
-//! free for it, so that short jobs share commits.
+//! Three parts run concurrently: the claim loop (`claim_loop.rs`) claims jobs and sends them through a channel,
+//! `run_jobs` runs their handlers, and `background` does the maintenance. After the stop, nothing more is claimed.
 
 mod alarms;
 mod claim_loop;
@@ -37,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::{lost_claims::LostClaims, maintenance::Maintenance, slots::Slots};
 use super::{
-    attempt::{Attempt, facts::waited, result_waits::ResultWaits},
+    attempt::{Attempt, facts::ready_seconds, result_waits::ResultWaits},
     deaths::Deaths,
     error::JobError,
     executors::Executors,
@@ -46,7 +37,7 @@ use super::{
     outcomes::Observers,
     presence::Presence,
     report::{RunOutcome, WorkReport},
-    run::{RunContext, run},
+    run::{RunContext, RunEnd, run},
     served_queue::ServedQueue,
     start::{Assignment, Placement, StartGate},
 };
@@ -56,13 +47,10 @@ use crate::{BoxFuture, Engine, Error, JobHandle, LocalName, Queue, Result, wakes
 #[derive(Default)]
 pub struct Execution {
     placement: Placement,
-    /// The slots, which the claim loop fills, and the executors that provide them.
     slots: Slots,
-    /// The state that all dispatchers of the same worker share.
     group: Arc<DispatcherGroup>,
     /// Cancelling this ends the grace period early.
     grace_expired: CancellationToken,
-    /// The metrics and error hooks that get each job's outcome.
     observers: Observers,
 }
 
@@ -99,10 +87,9 @@ impl Execution {
 
 /// A job on its way from the claim loop to its handler.
 struct ClaimedJob {
-    /// The job with its claim.
     handle: JobHandle,
-    /// For a job on its last attempt: a permit that keeps suspects from running in this process until the job ends.
-    last_attempt: Option<Permits>,
+    /// For a job on its last attempt: keeps suspects from running in this process until the job ends.
+    last_attempt_permit: Option<Permits>,
     assignment: Assignment,
 }
 
@@ -114,21 +101,15 @@ struct Dispatcher {
     /// The worker's name, which its claims carry.
     worker: LocalName,
     /// True if suspects run alone. That is needless if handlers cannot kill the worker's process (CJ-21).
-    isolates: bool,
+    isolates_suspects: bool,
     /// Cancelled at the stop: nothing more is claimed.
     stopping: CancellationToken,
     /// Cancelled after the grace period: handlers are dropped.
     grace_expired: CancellationToken,
-    /// The state of the periodic background work, such as the statistics that are not stored yet.
     maintenance: Maintenance,
-    /// The claims whose replies were lost, and whose jobs must be released.
     lost_claims: LostClaims,
-    /// The jobs that the store has marked as dead while claiming, for example because they had expired. No handler
-    /// runs for them, so they wait here to be reported to the observers.
     deaths: Deaths,
-    /// The metrics and error hooks that get each job's outcome.
     observers: Observers,
-    /// This worker's entry in the registry of live workers.
     presence: Presence,
     gate: StartGate,
 }
@@ -152,12 +133,12 @@ pub async fn dispatch(
     let (sender, claimed) = mpsc::unbounded_channel();
     let mut tally = JobTally::default();
     // The result of the claim loop. Like `tally`, it lives outside of `work`, which may be dropped unfinished.
-    let mut claiming = Ok(());
+    let mut claim_loop_result = Ok(());
     {
         // Handlers are polled first, so that all jobs that have finished share the next claim's commit.
         let work = join(
             dispatcher.run_jobs(&handler, claimed, &mut tally),
-            claim_loop::run(&dispatcher, execution.slots, sender).map(|ended| claiming = ended),
+            claim_loop::run(&dispatcher, execution.slots, sender).map(|ended| claim_loop_result = ended),
         );
         // `background` finishes first only if `work` still hangs some time after the grace period.
         if let Either::Left(_) = select(dispatcher.background(), pin!(work)).await {
@@ -168,7 +149,7 @@ pub async fn dispatch(
     }
 
     dispatcher.leave().await;
-    claiming.map(|()| tally.into_report())
+    claim_loop_result.map(|()| tally.into_report())
 }
 
 /// The jobs that a dispatcher has received.
@@ -202,10 +183,8 @@ impl Dispatcher {
             .first()
             .ok_or_else(|| Error::option("queues", "a worker needs at least one"))?;
         let engine = first.engine.clone();
-        let isolates = first.isolates;
+        let isolates_suspects = first.isolates_suspects;
 
-        // A workflow's saved steps may come from newer code than this worker has. All queues share `probes`, the
-        // record of what the worker has found out about such steps (CP-22).
         let probes = Arc::default();
         let mut served: Vec<Arc<ServedQueue>> = Vec::new();
         for (queue, prefetch) in queues {
@@ -238,7 +217,7 @@ impl Dispatcher {
             maintenance: Maintenance::default(),
             queues: served,
             engine,
-            isolates,
+            isolates_suspects,
             options,
         })
     }
@@ -342,10 +321,12 @@ impl Dispatcher {
         };
         let id = job.handle.job().id;
         let queue = job.handle.queue();
-        // The seconds for which the job was ready before it was claimed.
-        let waited_s = waited(job.handle.job());
+        let waited_s = ready_seconds(job.handle.job());
 
-        let (outcome, has_failed_step) = run(job.handle, handler, context).await;
+        let RunEnd {
+            outcome,
+            has_failed_step,
+        } = run(job.handle, handler, context).await;
         let outcome = outcome.unwrap_or_else(|error| {
             tracing::error!(
                 queue = queue.as_str(),
@@ -356,7 +337,7 @@ impl Dispatcher {
             RunOutcome::Lost
         });
 
-        drop(job.last_attempt);
+        drop(job.last_attempt_permit);
         self.maintenance.count(queue, outcome, has_failed_step, waited_s);
         outcome
     }

@@ -1,7 +1,4 @@
 //! The error of a handler, which decides what happens to its job, and the report of a failed run.
-//!
-//! A *run* is one call of a job's handler. A *step* is a named part of a job whose result is saved, so that a later
-//! run, a *replay*, skips it. A *dead* job has failed permanently, and is not retried.
 
 use std::{
     error::Error as StdError,
@@ -24,8 +21,7 @@ pub struct JobError {
     pub(crate) action: FailureAction,
     /// The step that has failed, or whose value could not be decoded.
     pub(crate) step: Option<Name>,
-    /// Concurrent steps return one at a time, each after a *permit*, so that a replay sees the same order. This is true
-    /// if the failing step already has its permit, and must not wait for a second one.
+    /// True if the failing step already has its permit from the sequencer, and must not wait for a second one.
     pub(crate) has_had_permit: bool,
 }
 
@@ -112,7 +108,6 @@ impl JobError {
         }
     }
 
-    /// Sets `has_had_permit`.
     pub(crate) fn after_permit(self) -> Self {
         Self {
             has_had_permit: true,

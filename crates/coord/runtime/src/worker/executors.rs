@@ -1,8 +1,7 @@
 //! The places in which a dispatcher's handlers run. An executor is one process: the dispatcher's own, or
 //! one that a supervisor has started. Each job goes to the least busy executor (WORK-11).
 //!
-//! A *dispatcher* claims jobs and runs their handlers. A *slot* is an executor's capacity for one handler. The
-//! dispatcher's *claim loop* claims jobs according to the total capacity, so it is told of each change.
+//! The dispatcher's claim loop claims jobs according to the total capacity, so it is told of each change.
 //!
 //! A handler may keep running after the dispatcher has given up its job. Its slot is then *abandoned*, and does not
 //! count towards the capacity until the handler ends.

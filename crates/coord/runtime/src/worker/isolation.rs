@@ -6,8 +6,7 @@
 //! - If the whole worker has died, the job is a *suspect*, and the worker runs nothing beside it.
 //! - If the worker runs its handlers in child processes and only one of them has died, the job gets an extra process.
 //!
-//! A worker has one or more *dispatchers*, each of which *claims* (takes) and runs the jobs of some queues. Before a
-//! suspect starts, its dispatcher waits for its own jobs, and for two semaphores of this module:
+//! Before a suspect starts, its dispatcher waits for its own jobs, and for two semaphores of this module:
 //!
 //! - `DispatcherGroup::running` counts the jobs of all dispatchers of the worker.
 //! - `LAST_ATTEMPTS` counts the last attempts of all workers in the process, which a crash would end permanently.

@@ -1,11 +1,7 @@
 //! The one route by which an outcome reaches the metrics, the log and the error hooks (CJ-45).
 //!
-//! An *outcome* is the way in which a claimed job has ended: done, retried, dead, released or lost. It is reported
-//! after the store has replied, so it describes what was stored, which may differ from what the handler returned.
-//!
-//! A *released* job was given back to its queue without counting the attempt. A job is *lost* if the worker's claim on
-//! it had ended before the result could be stored. An `Attempt` is one run of a job's handler. It collects its timings
-//! and its failure in its field `facts`, for the report.
+//! An outcome is reported after the store has replied, so it describes what was stored, which may differ from what the
+//! handler returned.
 
 #[cfg(feature = "metrics")]
 mod measured;

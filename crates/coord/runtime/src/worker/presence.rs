@@ -59,7 +59,7 @@ pub(crate) async fn declared_schedules(store: &Store) -> Result<BTreeSet<String>
 
 async fn entries(store: &Store) -> Result<Vec<LiveWorker>> {
     let mut workers = Vec::new();
-    for (description, started_at) in store.0.registered_workers().await? {
+    for (description, started_at) in store.engine.registered_workers().await? {
         if let Ok(worker) = serde_json::from_str::<LiveWorker>(&description) {
             workers.push(LiveWorker { started_at, ..worker });
         }

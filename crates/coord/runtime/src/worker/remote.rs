@@ -3,14 +3,9 @@
 //! The real handler, in any language, runs in that process. A handler in Rust relays the process's requests to the
 //! job's `Attempt`, and uses `Remote` to reach the attempt's private state from outside this crate.
 //!
-//! A *run* is one execution of the handler, and `Attempt` is its context. A *step* is a part of the handler whose
-//! result is saved, so that a later run, a *replay*, skips it. Each step or wait in progress is a *call*. When the
-//! handler does nothing but wait, the job *falls asleep*: its run ends, and is replayed later.
-//!
-//! The attempt's *sequencer* gives the calls their results in a repeatable order, and decides when the job falls
-//! asleep. It does both only while the handler is idle. It recognises the activity of a Rust handler by who holds the
-//! handler's waker, but it cannot see into another process. `set_busy`, `keep_awake` and `expect_hidden_work` tell it
-//! what that process is doing.
+//! The sequencer gives permits, and lets the job sleep, only while the handler is idle. It recognises the activity of a
+//! Rust handler by who holds the handler's waker, but it cannot see into another process. `set_busy`, `keep_awake` and
+//! `expect_hidden_work` tell it what that process is doing.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -66,8 +61,7 @@ impl<'a> Remote<'a> {
             .unwrap_or_else(|| cx.waker().clone())
     }
 
-    /// Returns the number that identifies this worker's *claim*, its exclusive right to run the job. SQL functions that
-    /// acknowledge the job or save a step require this token.
+    /// Returns the claim's token, which the SQL functions that acknowledge the job or save a step require.
     ///
     /// [`Attempt::token`] assumes that the caller will save steps in SQL, and makes each later step check the store for
     /// such a value. This method has no such side effect.
@@ -127,7 +121,7 @@ impl<'a> Remote<'a> {
 
     /// True if the run ends because its job falls asleep.
     pub fn is_asleep(attempt: &Attempt) -> bool {
-        attempt.sleep.get().is_some()
+        attempt.sleep_request.get().is_some()
     }
 
     /// True if the run ends because of its timeout.
@@ -135,8 +129,7 @@ impl<'a> Remote<'a> {
         attempt.has_timed_out.load(Relaxed)
     }
 
-    /// Returns the run's *slot*: the capacity for one job that the worker has reserved in one of its processes. The
-    /// caller must keep the slot until that process has ended the run.
+    /// Returns the run's slot. The caller must keep it until the process has ended the run.
     ///
     /// `None` means that the job must run alone in a new process, because its previous attempt has crashed (CJ-21).
     pub fn slot(attempt: &Attempt) -> Option<Arc<ExecutorSlot>> {
@@ -152,7 +145,7 @@ impl<'a> Remote<'a> {
     /// of the handler's calls, and may lock the job until the transaction ends.
     pub fn note_save_in(attempt: &Attempt) {
         attempt.count_call();
-        attempt.has_saved_in.store(true, Relaxed);
+        attempt.is_locked_by_save.store(true, Relaxed);
     }
 
     /// Notes that the process will acknowledge the job itself, in SQL, so that the worker must not. Unlike with

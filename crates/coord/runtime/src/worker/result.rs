@@ -41,9 +41,9 @@ impl Attempt {
     async fn store_result(&self, result: EncodedResult) -> Result<(), JobError> {
         let handle = &self.handle;
         // A job that the handler's own transaction has acknowledged cannot save another step.
-        if !self.in_transaction.load(Relaxed) {
+        if !self.is_acked_in_transaction.load(Relaxed) {
             let save = StepAction::Save(handle.claim.clone(), kept_form(&result));
-            self.act(self.step_call(&Name::trusted(RESULT_STEP), save))
+            self.send_step_call(self.step_call(&Name::trusted(RESULT_STEP), save))
                 .await?;
         }
 

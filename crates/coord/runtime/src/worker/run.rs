@@ -1,13 +1,7 @@
 //! One run of a claimed job: its handler, and the renewal of its claim meanwhile.
 //!
-//! A *claim* is the worker's exclusive hold on a job, and expires unless it is renewed. The *lease* tracks that
-//! deadline by this process's clock, so that the handler stops before another worker can claim the job. The *verdict*
-//! is the next state that the run asks for, and `Verdict::conclude` stores it. The *grace period* is the time that
-//! handlers get to finish after the worker is told to stop, or after their timeout.
-//!
-//! The *handler* is the application's function for the job, and gets an `Attempt`, the state of this run. The
-//! *dispatcher* is the worker's loop that claims jobs, and a *slot* is the worker's capacity for one running job. To
-//! *release* a job is to give it back to its queue without counting the attempt.
+//! The [`Lease`] tracks the claim's deadline by this process's clock, so that the handler stops before another worker
+//! can claim the job. The run ends with a [`Verdict`], which is then stored.
 
 mod verdict;
 
@@ -57,31 +51,41 @@ impl<'w> RunContext<'w> {
         self.dispatched.map(|(_, assignment)| assignment)
     }
 
-    /// Returns where the handler runs, such as in this future (`Inline`) or in a tokio task of its own (`Tasks`).
     fn placement(self) -> Placement {
         self.dispatched
             .map_or(Placement::Inline, |(gate, _)| gate.placement)
     }
 }
 
-/// Runs the handler, renews the claim meanwhile, and stores the result. An error means that the result could
-/// not be stored. The flag is true if a step that has attempts left has failed in this run.
+pub(super) struct RunEnd {
+    /// An error means that the result could not be stored.
+    pub(super) outcome: Result<RunOutcome>,
+    /// True if a step that has attempts left has failed in this run.
+    pub(super) has_failed_step: bool,
+}
+
+/// Why a run has no verdict to store.
+enum ClaimLoss {
+    Ended,
+    /// Errors of the database have prevented the renewal.
+    NotRenewed(Error),
+}
+
+/// Runs the handler, renews the claim meanwhile, and stores the result.
 pub(super) async fn run(
     handle: JobHandle,
     handler: impl AsyncFnOnce(&Attempt) -> Result<(), JobError>,
     context: RunContext<'_>,
-) -> (Result<RunOutcome>, bool) {
+) -> RunEnd {
     let assignment = context.assignment();
     let queue = assignment.map(|assignment| Arc::clone(&assignment.queue));
-    // `handle.asked` is the time at which the claim was requested, and the visibility timeout is how long it lasts.
-    // `taken` signals that the job may have been cancelled. The claim is then renewed early, because the renewal of a
-    // cancelled job fails. Jobs that were claimed together share the timers of their first renewal.
+    // The claim is renewed early if the job may have been cancelled, because the renewal of a cancelled job fails.
     let lease = Lease::of_claim(
-        handle.asked,
+        handle.requested_at,
         handle.job().options.visibility_timeout_s,
         context.options.heartbeats,
     )
-    .renewed_early_by(assignment.map(|assignment| assignment.taken.clone()))
+    .renewed_early_by(assignment.map(|assignment| assignment.maybe_cancelled.clone()))
     .timed_by(assignment.map(|assignment| &*assignment.first_renewals));
     let job = Attempt::new(handle, lease, context.stopping.clone(), queue);
 
@@ -89,7 +93,10 @@ pub(super) async fn run(
     context
         .observers
         .report(&job, *outcome.as_ref().unwrap_or(&RunOutcome::Lost));
-    (outcome, job.facts.has_failed_step.load(Relaxed))
+    RunEnd {
+        outcome,
+        has_failed_step: job.facts.has_failed_step.load(Relaxed),
+    }
 }
 
 /// Runs the handler until it returns, loses its claim or is interrupted. Then lets it clean up, drops it, and stores
@@ -104,7 +111,7 @@ async fn supervise(
     // The lease counts from the claim's request, so it may be over when a slow claim returns. The claim may still be
     // valid in the store, so release the job, which keeps this attempt from counting.
     if lease.has_ended() {
-        return Box::pin(Verdict::release().conclude(&job, context)).await;
+        return Box::pin(Verdict::release().store(&job, context)).await;
     }
 
     // The first of four events ends the handler's run:
@@ -112,23 +119,21 @@ async fn supervise(
     // - The renewals end, because the claim is lost or the database keeps failing.
     // - The worker's grace period expires.
     // - The job is interrupted: it has timed out, is suspended to sleep, or is aborted with an error.
-    //
-    // `verdict` is `Err(None)` if the claim is lost, and `Err(Some(_))` if database errors have prevented its renewal.
     let mut work = Box::pin(AssertUnwindSafe(call_handler(&job, handler, context)).catch_unwind());
     let mut grace_expired = pin!(context.grace_expired.cancelled().fuse());
-    let mut renewing = pin!(keep(&job).fuse());
+    let mut renewing = pin!(renew_claim(&job).fuse());
     let verdict = select_biased! {
-        done = pin!(lease.during(work.as_mut()).fuse()) => done.map(|done| Verdict::of(done, &job)).ok_or(None),
-        lost = renewing => Err(lost.err()),
+        done = pin!(lease.during(work.as_mut()).fuse()) => done.map(|done| Verdict::of(done, &job)).ok_or(ClaimLoss::Ended),
+        lost = renewing => Err(lost.err().map_or(ClaimLoss::Ended, ClaimLoss::NotRenewed)),
         () = grace_expired => Ok(Verdict::release()),
         why = pin!(job.interrupted().fuse()) => Ok(Verdict::after(why)),
     };
 
-    // `job.cancel()` cancels the token with which a handler can notice that it must stop. It returns `true` if the
-    // handler has asked for that token, and only such a handler gets time to clean up. After a timeout it gets the
-    // grace period, with its claim still renewed. After a lost claim it gets the rest of the lease.
+    // Only a handler that has asked for its cancellation token gets time to clean up. After a timeout it gets the grace
+    // period, with its claim still renewed. After a lost claim it gets the rest of the lease.
     let has_timed_out = job.has_timed_out.load(Relaxed);
-    let may_clean_up = job.cancel() && (has_timed_out || matches!(verdict, Err(None)));
+    let has_token = job.cancel();
+    let may_clean_up = has_token && (has_timed_out || matches!(verdict, Err(ClaimLoss::Ended)));
     if may_clean_up {
         let time_is_over = async {
             if has_timed_out {
@@ -183,12 +188,16 @@ async fn supervise(
     }
 
     match verdict {
-        Ok(verdict) => verdict.conclude(&job, context).await,
-        Err(error) => {
+        Ok(verdict) => verdict.store(&job, context).await,
+        Err(loss) => {
+            let error = match loss {
+                ClaimLoss::Ended => None,
+                ClaimLoss::NotRenewed(error) => Some(error.report()),
+            };
             tracing::warn!(
                 queue = %job.queue,
                 job = job.id,
-                error = error.map(|error| error.report()),
+                error,
                 "a job was cancelled or its claim was lost; its handler was dropped"
             );
             Ok(RunOutcome::Lost)
@@ -206,8 +215,7 @@ async fn call_handler(
     #[cfg(feature = "opentelemetry")]
     crate::telemetry::follow(&span, job.trace_context.as_deref());
 
-    // The permits, such as the slot, are held until the handler ends. `wait_for_start` returns `None` if the job must
-    // be released instead, for example because the worker is stopping.
+    // The permits, such as the slot, are held until the handler ends.
     let _permits = match context.dispatched {
         Some((gate, assignment)) => Some(
             gate.wait_for_start(job, assignment)
@@ -223,8 +231,7 @@ async fn call_handler(
 
     let handler = pin!(async { handler(job).await }.instrument(span));
     match context.placement() {
-        // `drive` polls the handler, orders its workflow steps, and suspends the job if it only waits. With `Tasks`,
-        // `handler` spawns a task that calls `drive` itself.
+        // This handler spawns a task that calls `drive` itself.
         Placement::Tasks => handler.await?,
         _ => job.drive(handler).await?,
     }
@@ -235,7 +242,7 @@ async fn call_handler(
 
 /// Renews the claim, and returns when it is lost. A claim that the handler's own transaction may have ended, by
 /// acknowledging the job, does not count as lost.
-async fn keep(attempt: &Attempt) -> Result<()> {
+async fn renew_claim(attempt: &Attempt) -> Result<()> {
     let handle = &attempt.handle;
     let job = handle.job();
 

@@ -1,11 +1,8 @@
 //! What a dispatcher knows about one of its queues.
 //!
-//! A *dispatcher* is the part of a worker that claims and runs jobs. To *prefetch* is to claim more jobs than can run,
-//! so that the next ones are at hand.
-//!
-//! The store sends a queue's workers a *wake*, a hint without details, when a claimed job was taken from its worker, as
-//! by a cancellation, or when the queue's settings have changed. The dispatcher cannot tell which has happened. So for
-//! each wake, the maintenance fires `taken`, increments `unread_changes`, and reads the settings again.
+//! The store wakes a queue's channel `taken` when a claimed job was taken from its worker, as by a cancellation, or
+//! when the queue's settings have changed. The dispatcher cannot tell which has happened. So for each wake, the
+//! maintenance fires `maybe_cancelled`, increments `unread_changes`, and reads the settings again.
 
 use std::sync::{
     Arc, Mutex, MutexGuard, PoisonError,
@@ -21,18 +18,16 @@ pub(super) struct ServedQueue {
     prefetch: usize,
     /// Fires at each wake. The queue's claimed jobs listen, and renew their claims to find out whether they have been
     /// cancelled.
-    pub(super) taken: ChangeSignal,
+    pub(super) maybe_cancelled: ChangeSignal,
     /// The cached settings, or `None` before the first read.
     settings: Mutex<Option<QueueSettings>>,
     /// Fires only when a read has found different settings. Prefetched jobs listen while they wait for their turn to
     /// run, and then go back to the queue, because the new settings may not allow them.
-    pub(super) configured: ChangeSignal,
+    pub(super) settings_changed: ChangeSignal,
     /// The number of wakes since the settings were read. Unless it is 0, the cached settings may be stale.
     /// `maintenance::read_settings` resets it after `set_settings`, unless another wake has arrived during its read.
     pub(super) unread_changes: AtomicU64,
-    /// Remembers whether this worker's code is too old to continue the jobs that newer code has begun, as after a
-    /// rollback (CP-22). Finding that out takes a wait, so one run, the *probe*, does it for the others. All queues of
-    /// a dispatcher share this record.
+    /// All queues of a dispatcher share this record (CP-22).
     pub(super) probes: Arc<Probes>,
 }
 
@@ -41,9 +36,9 @@ impl ServedQueue {
         Self {
             name,
             prefetch,
-            taken: ChangeSignal::default(),
+            maybe_cancelled: ChangeSignal::default(),
             settings: Mutex::default(),
-            configured: ChangeSignal::default(),
+            settings_changed: ChangeSignal::default(),
             unread_changes: AtomicU64::new(0),
             probes,
         }
@@ -64,7 +59,7 @@ impl ServedQueue {
     pub(super) fn set_settings(&self, read: QueueSettings) -> bool {
         let has_changed = self.lock_settings().replace(read) != Some(read);
         if has_changed {
-            self.configured.notify();
+            self.settings_changed.notify();
         }
         has_changed
     }

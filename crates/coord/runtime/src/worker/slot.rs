@@ -23,14 +23,12 @@ pub(super) enum SlotMessage {
 /// An acknowledgement that waits for the next claim. If it is dropped, its job acknowledges itself.
 pub(super) struct PendingAck {
     pub(super) queue: Name,
-    /// The queue's index among the dispatcher's queues.
-    pub(super) position: usize,
-    /// The job's priority.
+    pub(super) queue_index: usize,
     pub(super) priority: i64,
     pub(super) claim: Claim,
-    /// The time at which the job's claim returned, which identifies its batch.
-    pub(super) began: Instant,
-    /// The time from `began` until the job finished.
+    /// When the job's claim returned, which identifies its batch.
+    pub(super) claimed_at: Instant,
+    /// The time from `claimed_at` until the job finished.
     pub(super) duration: Duration,
     /// Tells the job whether its claim was still valid.
     pub(super) reply: oneshot::Sender<Result<bool>>,
@@ -38,10 +36,8 @@ pub(super) struct PendingAck {
 
 /// The slot of a claimed job. Dropping it frees the slot.
 pub(super) struct Slot {
-    /// The index of the job's queue among the dispatcher's queues.
-    position: usize,
-    /// The time at which its claim returned.
-    began: Instant,
+    queue_index: usize,
+    claimed_at: Instant,
     messages: mpsc::UnboundedSender<SlotMessage>,
     /// True once the acknowledgement was sent to the claim loop. A retry writes to the store directly instead.
     is_ack_sent: AtomicBool,
@@ -50,10 +46,14 @@ pub(super) struct Slot {
 }
 
 impl Slot {
-    pub(super) fn new(position: usize, began: Instant, messages: mpsc::UnboundedSender<SlotMessage>) -> Self {
+    pub(super) fn new(
+        queue_index: usize,
+        claimed_at: Instant,
+        messages: mpsc::UnboundedSender<SlotMessage>,
+    ) -> Self {
         Self {
-            position,
-            began,
+            queue_index,
+            claimed_at,
             messages,
             is_ack_sent: AtomicBool::new(false),
             is_freed: AtomicBool::new(false),
@@ -67,11 +67,11 @@ impl Slot {
             let (reply, answer) = oneshot::channel();
             let ack = PendingAck {
                 queue: handle.queue(),
-                position: self.position,
+                queue_index: self.queue_index,
                 priority: handle.job().priority,
                 claim: handle.claim.clone(),
-                began: self.began,
-                duration: self.began.elapsed(),
+                claimed_at: self.claimed_at,
+                duration: self.claimed_at.elapsed(),
                 reply,
             };
 

@@ -1,9 +1,6 @@
 //! Runs a handler as a tokio task, so that it delays neither other handlers nor any renewal (CJ-28).
 //!
-//! The worker *renews* its claim on a job while the handler runs. The job's `lease` tracks how long that claim is
-//! valid. A *slot* is the worker's capacity for one handler, and the task holds it until the handler has really ended.
-//!
-//! An `Attempt` is one run of a job. `JobError::release` gives the job back to its queue without counting the attempt.
+//! The task holds the job's slot until the handler has really ended.
 
 use std::{
     panic::resume_unwind,
@@ -33,7 +30,6 @@ impl Attempt {
             let mut handler = handler;
             // `during` returns `None` instead of polling the handler once the claim has ended. After the process was
             // suspended, this task may run before the worker has noticed that.
-            // `drive` polls the handler, and orders the job's *steps*: the parts whose results are saved.
             let result = job.lease.during(pin!(job.drive(Pin::new(&mut handler)))).await;
             result.unwrap_or_else(|| Err(JobError::release()))
         };

@@ -1,15 +1,6 @@
 //! Decides when and where a claimed job starts: in a free slot (CJ-18), or alone after a crash (CJ-21).
 //!
-//! A worker has one or more *dispatchers*, which together form its *group*. Each dispatcher *claims* jobs, which
-//! reserves them for a limited time, and runs their handlers. A *slot* is the capacity for one handler. A *prefetched*
-//! job was claimed before a slot was free, and waits for one. To *release* a job is to give it back to its queue.
-//!
-//! A job that crashes its process also costs the other jobs there an attempt. So a last attempt that follows a crash is
-//! *isolated*, in case this job has caused the crash:
-//!
-//! - If a whole worker has died, the job is a *suspect*. It waits until the worker's other jobs have ended, and no
-//!   other job starts while it runs.
-//! - If only one of a worker's processes has died, the job gets a process of its own.
+//! A last attempt that follows a crash is [isolated](super::isolation), in case this job has caused the crash.
 
 use std::{
     future::pending,
@@ -64,13 +55,13 @@ pub(super) struct Assignment {
     pub(super) slot: Slot,
     /// The timers for the first renewal of the claim, shared by the jobs that were claimed together.
     pub(super) first_renewals: Arc<FirstRenewals>,
-    /// Changes when the job may have been cancelled, so that its claim is checked at once.
-    pub(super) taken: ChangeReceiver,
+    /// The job's claim is then checked at once.
+    pub(super) maybe_cancelled: ChangeReceiver,
     /// Changes when the queue's settings do, which may make a prefetch outdated. `None` if the queue allows none.
-    pub(super) configured: Option<ChangeReceiver>,
+    pub(super) settings_changed: Option<ChangeReceiver>,
     /// Set for a suspect, which waits for this token. It is cancelled when the dispatcher's other jobs have ended
     /// (CJ-21).
-    pub(super) alone: Option<CancellationToken>,
+    pub(super) start_alone: Option<CancellationToken>,
     /// Set for a job that was claimed ahead, which is released unless it has a slot when this is cancelled (CQ-40).
     pub(super) ahead_until: Option<CancellationToken>,
 }
@@ -78,11 +69,8 @@ pub(super) struct Assignment {
 /// Lets the claimed jobs of one dispatcher start.
 pub(super) struct StartGate {
     pub(super) placement: Placement,
-    /// The processes that run the handlers. Their capacities add up to the number of slots.
     pub(super) executors: Arc<Executors>,
-    /// The state that all dispatchers of the same worker share.
     pub(super) group: Arc<DispatcherGroup>,
-    /// The handlers that wait for other jobs' results, tracked to warn of a deadlock.
     pub(super) result_waits: Arc<ResultWaits>,
 }
 
@@ -99,21 +87,18 @@ pub(super) struct StartPermits<'d> {
 }
 
 impl StartGate {
-    /// Waits until a job may start. Returns `None` if it must be released instead, because the worker
-    /// stops, a request to the store has failed, or the job was cancelled or its queue's settings have changed while it
-    /// waited. `assignment` has the signals that the dispatcher sends to this job.
+    /// Waits until a job may start. Returns `None` if it must be released instead, because the worker stops, a request
+    /// to the store has failed, or the job was cancelled or its queue's settings have changed while it waited.
     pub(super) async fn wait_for_start(
         &self,
         job: &Attempt,
         assignment: &Assignment,
     ) -> Option<StartPermits<'_>> {
         let stopping = &job.stopping;
-        let is_suspect = assignment.alone.is_some();
+        let is_suspect = assignment.start_alone.is_some();
         let mut permits = StartPermits::default();
 
-        // Isolate a last attempt that follows a crash. Only a suspect has the token `alone`, which is cancelled when
-        // the dispatcher's other jobs have ended.
-        if let Some(others_have_ended) = &assignment.alone {
+        if let Some(others_have_ended) = &assignment.start_alone {
             job.begin_isolation(Crash::Worker).await.ok()?;
             stopping
                 .run_until_cancelled(others_have_ended.cancelled())
@@ -131,7 +116,6 @@ impl StartGate {
         let follows_crash = job.previous_crash.get().is_some();
         let mut has_waited = follows_crash;
 
-        // Wait for a slot. If none is free, `acquire` returns a receiver for the next one.
         if permits.extra_process.is_none() {
             let slot = match self.executors.acquire() {
                 Ok(slot) => slot,
@@ -146,7 +130,6 @@ impl StartGate {
                 }
             };
             let slot = permits.slot.insert(SlotGuard::new(slot));
-            // `result_waits` tracks the handlers that wait for other jobs' results, to warn if they fill all slots.
             job.slot.get_or_init(|| slot.downgrade());
             job.result_waits.get_or_init(|| self.result_waits.clone());
         }
@@ -163,15 +146,12 @@ impl StartGate {
                 .enter(is_suspect, Duration::from_secs(timeout_s.unsigned_abs()));
             permits.group = stopping.run_until_cancelled(Box::pin(entering)).await?;
         }
-        // `runs_alone` records that the isolation has succeeded, so that another crash would be this job's fault.
         job.runs_alone
             .store(follows_crash && permits.group.is_some(), Relaxed);
 
-        job.count_deferred_attempt().await.ok()?;
+        job.recount_attempt().await.ok()?;
 
-        // `taken` changes when some job of the queue was cancelled. A heartbeat renews the claim, and returns false if
-        // the claim has ended.
-        let may_be_cancelled = has_waited && assignment.taken.has_changed();
+        let may_be_cancelled = has_waited && assignment.maybe_cancelled.has_changed();
         // The same signal follows a change of the settings, such as a pause, so a job that was claimed ahead goes back.
         let is_ahead = assignment.ahead_until.is_some();
         if may_be_cancelled && (is_ahead || !job.handle.heartbeat(timeout_s).await.ok()?) {
@@ -183,7 +163,6 @@ impl StartGate {
     /// Returns whether the job needs a process of its own: this is its last attempt, the store has recorded a crash for
     /// it, and its queue isolates such jobs.
     async fn follows_process_crash(&self, job: &Attempt) -> Result<bool> {
-        // `crash_extent` is `Process` if handlers run in separate processes, whose death the worker survives.
         let is_last_retry = job.attempts > 1 && job.attempts >= job.options.max_attempts;
         if !is_last_retry || self.placement.crash_extent() != Crash::Process {
             return Ok(false);
@@ -197,8 +176,8 @@ impl StartGate {
 }
 
 impl Attempt {
-    /// Marks the attempt as isolated, and *defers* it: the stored count of attempts is lowered by one while the job
-    /// waits. Another job's crash during that wait then does not use up this job's last attempt.
+    /// Marks the attempt as isolated, and lowers the stored count of attempts by one while the job waits. Another job's
+    /// crash during that wait then does not use up this job's last attempt.
     async fn begin_isolation(&self, crash: Crash) -> Result<()> {
         let plan = match crash {
             Crash::Process => "it gets a process of its own",
@@ -207,15 +186,15 @@ impl Attempt {
         tracing::warn!(queue = %self.queue, job = self.id, "a job's last attempt follows a crash; {plan}");
 
         self.previous_crash.get_or_init(|| crash);
-        self.is_deferred.store(true, Relaxed);
+        self.is_attempt_uncounted.store(true, Relaxed);
         self.set_attempts(self.attempts - 1).await
     }
 
     /// Restores the count of attempts that `begin_isolation` has lowered, before the job starts or is released.
-    pub(super) async fn count_deferred_attempt(&self) -> Result<()> {
-        if self.is_deferred.load(Relaxed) {
+    pub(super) async fn recount_attempt(&self) -> Result<()> {
+        if self.is_attempt_uncounted.load(Relaxed) {
             self.set_attempts(self.attempts).await?;
-            self.is_deferred.store(false, Relaxed);
+            self.is_attempt_uncounted.store(false, Relaxed);
         }
         Ok(())
     }
@@ -236,11 +215,11 @@ impl Attempt {
 /// queue without prefetching.
 async fn prefetch_is_outdated(assignment: &Assignment) {
     match assignment
-        .configured
+        .settings_changed
         .clone()
-        .filter(|_| assignment.alone.is_none())
+        .filter(|_| assignment.start_alone.is_none())
     {
-        Some(mut configured) => configured.changed().await,
+        Some(mut settings_changed) => settings_changed.changed().await,
         None => pending().await,
     }
 }

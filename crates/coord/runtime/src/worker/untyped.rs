@@ -132,9 +132,9 @@ impl Queue {
     /// This is for tests of a handler of [`work`](Self::work). To test a [`Worker`](crate::Worker), use its
     /// [`run_ready`](crate::Worker::run_ready).
     ///
-    /// With a manual [`Clock`](crate::Clock), days of delays, retries and schedules pass instantly.
-    /// Results are handled as in [`work`](Self::work), except that a handler that
-    /// releases its job ends the run, because the job would be ready again.
+    /// With a manual [`Clock`](crate::Clock), days of delays, retries and schedules pass instantly. Results are handled
+    /// as in [`work`](Self::work), except that this call returns when a handler releases its job, because the job would
+    /// be ready again.
     pub async fn work_ready(
         &self,
         handler: impl AsyncFn(&Attempt) -> Result<(), JobError>,
@@ -163,8 +163,7 @@ impl Queue {
             grace_expired: &never,
             dispatched: None,
         };
-        let (outcome, _) = run(handle, handler, context).await;
-        outcome.map(Some)
+        run(handle, handler, context).await.outcome.map(Some)
     }
 
     /// Like [`claim_one`](Self::claim_one), and reports the jobs that the claim marks as dead.
@@ -174,7 +173,6 @@ impl Queue {
         observers: &Observers,
     ) -> Result<Option<JobHandle>> {
         let worker = LocalName::new(worker)?;
-        // Ask the engine for one job. The token identifies the claim, and `Admission::All` excludes no job.
         let exchange = Exchange::claim(self.name.clone(), worker.clone(), new_token(), 1, Admission::All);
         let asked = Instant::now();
         let mut reply = self

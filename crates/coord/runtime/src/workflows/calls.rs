@@ -1,20 +1,10 @@
 //! Runs or replays one step, and has the helpers that all calls of a handler share (CP-*).
 //!
-//! A *step* is a named value that is stored with a job. Each *run* of the job starts its handler from the top, and
-//! saved steps return their values at once: this is a *replay*. `Attempt` is one run. Its writes carry its *claim*, the
-//! worker's expiring right to the job, and the store refuses them once the claim is lost.
+//! Each [`Call`] registers with the sequencer, and looks its step up in the run's [cache](super::replay::Replay). It
+//! then waits for a permit, before it returns a saved value or starts new work.
 //!
-//! - A `Call` is one use of `step`, `sleep`, `spawn` or a similar method. The value that it returns is its *answer*. A
-//!   `StepCall` is something else: one request to the store about a step.
-//! - An *order* is a number from a counter of the job. A step stores one for its start, and one for its answer.
-//! - A *signal* is a value that was sent to the job from outside, and is stored as a step.
-//! - `self.replay()` is the run's cache of the saved steps.
-//! - `self.sequencer` lets concurrent calls continue one at a time, by giving a *permit* to the lowest `Rank`.
-//!
-//! Each call registers with the sequencer, and looks its step up in the cache. It then waits for a permit, before it
-//! returns a saved value or starts new work. So concurrent calls continue in the same order in every run. The ranks in
-//! this file are, lowest first: `Load` to read the saved steps, `Recorded` to return the answer with a given order,
-//! `Failure` to return an error, and `Start` to begin new work.
+//! A [`StepCall`] is something else: one request to the store about a step. A write carries the run's claim, and the
+//! store refuses it once the claim is lost.
 
 mod changes;
 pub(crate) mod children;
@@ -25,6 +15,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use serde::{Serialize, de::DeserializeOwned};
 
+use self::waits::StepDeadline;
 use super::{
     reading::read_all,
     replay::{rank::Rank, sequencer::Call},
@@ -46,21 +37,18 @@ impl Attempt {
         let reserved = self.reserve(&name)?;
 
         let body = async {
-            let value = match self.find(&call, &name).await? {
+            let value = match self.find_step(&call, &name).await? {
                 // A step without a value is a wait or a sleep that has not ended, and one with children is a spawn.
                 Some(step) if step.value.is_none() || step.children.is_some() => {
-                    return Err(other_use(&name));
+                    return Err(wrong_step_kind(&name));
                 }
                 Some(step) if step.is_signal() => return Err(taken_by_signal(&name)),
-                // `answer` returns the saved value in its recorded order. Its last two arguments, a timeout and a
-                // timer, matter only for a step that has no value yet.
-                Some(step) => self.answer(&call, step, 0, None).await?,
+                Some(step) => self.await_value(&call, step, StepDeadline::UNUSED).await?,
                 None => {
-                    // This ends the run if the new step shows that the code no longer fits the job's saved steps.
                     self.admit_new_step(&call, &name).await?;
                     call.wait_for_permit(Rank::Start).await;
-                    // A worker that is shutting down starts no new work, and gives the job back to its queue. That would
-                    // release its locks, so a job with one uses the grace period.
+                    // A worker that is shutting down starts no new work, and gives the job back to its queue. That
+                    // would release its locks, so a job with one uses the grace period.
                     if self.stopping.is_cancelled() && !self.holds_lock() {
                         return Err(JobError::release());
                     }
@@ -68,7 +56,7 @@ impl Attempt {
                         return Err(lost_claim());
                     }
 
-                    let value = encode(&call.work(Box::pin(work())).await?).map_err(lasting)?;
+                    let value = encode(&call.work(Box::pin(work())).await?).map_err(permanent_error)?;
                     self.save(&call, &name, value).await?
                 }
             };
@@ -76,7 +64,7 @@ impl Attempt {
             reserved.keep();
             self.decode(&name, &value)
         };
-        finish(&call, body).await
+        run_holding_back_error(&call, body).await
     }
 
     /// Saves the result of a step, and returns the stored value once the call has its permit. If the step was already
@@ -88,11 +76,11 @@ impl Attempt {
         save.is_answer = true;
 
         let mut step = Step::named(name);
-        let reply = self.write(save).await;
+        let reply = self.write_step(save).await;
 
         // `Stored` means that this request has saved the value, and `Value` that the step already had one. After a
         // repeated request, that value may come from the first try of this very save.
-        let has_retried = self.replay().has_retried;
+        let has_repeated_request = self.replay().has_repeated_request;
         match reply {
             Ok(StepReply::Stored(_)) => {
                 step.value = Some(value);
@@ -101,7 +89,7 @@ impl Attempt {
                 self.replay().remember(name, step.clone());
             }
             // The step's own work has saved the value with `save_in`.
-            Ok(StepReply::Value(earlier)) if earlier == value && !has_retried => {
+            Ok(StepReply::Value(earlier)) if earlier == value && !has_repeated_request => {
                 step.value = Some(earlier);
                 step.begin_order = Some(order);
             }
@@ -113,16 +101,16 @@ impl Attempt {
                 }
                 self.replay().remember(name, step.clone());
             }
-            Ok(_) => return Err(other_use(name)),
+            Ok(_) => return Err(wrong_step_kind(name)),
             Err(error) => {
                 // The write may have succeeded despite the error. A replay would then return the value at this order,
-                // so the error is returned at the same place among the answers.
+                // so the error is returned at the same place among the values.
                 call.wait_to_fail(Rank::Recorded(order)).await;
                 return Err(error.after_permit());
             }
         }
 
-        self.answer(call, step, 0, None).await
+        self.await_value(call, step, StepDeadline::UNUSED).await
     }
 
     /// Like [`saved`](Self::saved), but reads exactly this name, even if it holds a failed try of a workflow's step.
@@ -133,9 +121,9 @@ impl Attempt {
         let (call, name) = self.begin_call(name)?;
         let body = async {
             let was_loaded = self.replay().is_loaded();
-            match self.find(&call, &name).await?.and_then(|step| step.value) {
+            match self.find_step(&call, &name).await?.and_then(|step| step.value) {
                 // A signal may have arrived since the cache was filled.
-                None if was_loaded => self.read(&name).await,
+                None if was_loaded => self.read_value(&name).await,
                 found => Ok(found),
             }
         };
@@ -153,21 +141,21 @@ impl Attempt {
     /// Counts a new call of the handler, and returns its number. A workflow compares these numbers to learn whether the
     /// handler has made another call after a step's error.
     pub(crate) fn count_call(&self) -> u64 {
-        self.calls.fetch_add(1, Relaxed) + 1
+        self.call_count.fetch_add(1, Relaxed) + 1
     }
 
     /// Returns the number of the handler's latest call.
     pub(super) fn latest_call(&self) -> u64 {
-        self.calls.load(Relaxed)
+        self.call_count.load(Relaxed)
     }
 
-    /// Saves a *note*: a step that Esker keeps for itself, and that the handler never asks for. It is saved even if the
-    /// worker is stopping. Without an `order`, it comes after all other steps. The run must have read its steps.
+    /// Saves a note, even if the worker is stopping. Without an `order`, it comes after all other steps. The run must
+    /// have read its steps.
     pub(super) async fn save_note(&self, name: &str, order: Option<i64>) -> Result<(), JobError> {
         let action = StepAction::Save(self.handle.claim.clone(), Payload::new("true"));
         let mut save = self.step_call(&step_name(name)?, action);
         save.order = order.or_else(|| Some(self.replay().next_order()));
-        self.sequencer.enter().run(self.write(save)).await.map(drop)
+        self.sequencer.enter().run(self.write_step(save)).await.map(drop)
     }
 
     /// Returns a step's place in the order of the job's steps, if this run knows the step.
@@ -177,22 +165,24 @@ impl Attempt {
     }
 
     /// Returns a step as this run knows it. The first call reads all steps.
-    pub(super) async fn find(&self, call: &Call<'_>, name: &Name) -> Result<Option<Step>, JobError> {
+    pub(super) async fn find_step(&self, call: &Call<'_>, name: &Name) -> Result<Option<Step>, JobError> {
         if !self.replay().is_loaded() {
             call.wait_for_permit(Rank::Load).await;
         }
 
-        // Read the steps if the cache is empty, or if it may be stale for this step and the store has the step.
         let (is_loaded, may_be_stale) = {
             let replay = self.replay();
             (replay.is_loaded(), replay.may_be_stale(name))
         };
         if !is_loaded
-            || may_be_stale && self.act(self.step_call(name, StepAction::Read)).await? != StepReply::Missing
+            || may_be_stale
+                && self
+                    .send_step_call(self.step_call(name, StepAction::Read))
+                    .await?
+                    != StepReply::Missing
         {
             let steps = self.stored_steps().await?;
 
-            // Tell the sequencer which saved steps the handler should *reach*, which means ask for.
             if !is_loaded {
                 self.expect_steps(&steps);
 
@@ -210,11 +200,16 @@ impl Attempt {
     }
 
     /// Reads a step's value from the store, bypassing the cache.
-    async fn read(&self, name: &Name) -> Result<Option<Payload>, JobError> {
-        Ok(match self.act(self.step_call(name, StepAction::Read)).await? {
-            StepReply::Value(value) => Some(value),
-            _ => None,
-        })
+    async fn read_value(&self, name: &Name) -> Result<Option<Payload>, JobError> {
+        Ok(
+            match self
+                .send_step_call(self.step_call(name, StepAction::Read))
+                .await?
+            {
+                StepReply::Value(value) => Some(value),
+                _ => None,
+            },
+        )
     }
 
     pub(super) async fn stored_steps(&self) -> Result<Vec<Step>, JobError> {
@@ -228,17 +223,17 @@ impl Attempt {
     }
 
     /// Sends a request to the store, with retries. Fails if the claim was lost.
-    pub(crate) async fn act(&self, call: StepCall) -> Result<StepReply, JobError> {
+    pub(crate) async fn send_step_call(&self, call: StepCall) -> Result<StepReply, JobError> {
         let reply = self.retrying(|| self.handle.engine.step(call.clone())).await?;
         self.replay().has_lost_claim |= reply == StepReply::Refused;
-        held(reply)
+        unless_refused(reply)
     }
 
-    /// Like [`act`](Self::act), for a change of a step. The cache distrusts that step until the caller passes its new
-    /// state to `Replay::remember`.
-    pub(super) async fn write(&self, call: StepCall) -> Result<StepReply, JobError> {
+    /// Like [`send_step_call`](Self::send_step_call), for a change of a step. The cache distrusts that step until the
+    /// caller passes its new state to `Replay::remember`.
+    pub(super) async fn write_step(&self, call: StepCall) -> Result<StepReply, JobError> {
         self.note_write(&call);
-        self.act(call).await
+        self.send_step_call(call).await
     }
 
     /// Saves or spawns inside the handler's transaction.
@@ -258,8 +253,7 @@ impl Attempt {
         };
 
         self.note_write(&call);
-        // `unless_locked` times out rather than deadlock with a transaction of the handler that locks the job.
-        held(self.unless_locked(effects.engine().step(call)).await?)
+        unless_refused(self.unless_locked(effects.engine().step(call)).await?)
     }
 
     /// Marks the step's cache entry as stale, and notes a save or a spawn as progress. Progress may reset the job's
@@ -294,18 +288,18 @@ impl Attempt {
     }
 
     /// Reserves a step's name for one call. Fails if another call of this run has the name.
-    pub(super) fn reserve(&self, name: &Name) -> Result<Reserved<'_>, JobError> {
+    pub(super) fn reserve(&self, name: &Name) -> Result<NameReservation<'_>, JobError> {
         self.replay().reserve(name)?;
-        Ok(Reserved {
+        Ok(NameReservation {
             attempt: self,
             name: Some(name.clone()),
         })
     }
 
     /// Reserves the first of the names `name`, `name#2`, … that is free, and returns it.
-    pub(super) fn reserve_next(&self, name: &str) -> (Name, Reserved<'_>) {
+    pub(super) fn reserve_next(&self, name: &str) -> (Name, NameReservation<'_>) {
         let name = self.replay().reserve_next(name);
-        let reserved = Reserved {
+        let reserved = NameReservation {
             attempt: self,
             name: Some(name.clone()),
         };
@@ -317,13 +311,13 @@ impl Call<'_> {
     /// Fails inside the work of another step. A replay skips the work of a saved step, so it would never reach this call.
     fn refuse_nesting(&self, name: &Name) -> Result<(), JobError> {
         if self.is_nested() {
-            return Err(nested(name.as_str()));
+            return Err(nested_step_error(name.as_str()));
         }
         Ok(())
     }
 }
 
-pub(super) fn nested(step: &str) -> JobError {
+pub(super) fn nested_step_error(step: &str) -> JobError {
     JobError::fail(format!(
         "the step {step:?} is inside another, but steps cannot be nested"
     ))
@@ -331,19 +325,19 @@ pub(super) fn nested(step: &str) -> JobError {
 
 /// The step name that a running call has reserved. It is free again if the call fails or is dropped, so that the
 /// handler can try once more.
-pub(super) struct Reserved<'a> {
+pub(super) struct NameReservation<'a> {
     attempt: &'a Attempt,
     name: Option<Name>,
 }
 
-impl Reserved<'_> {
+impl NameReservation<'_> {
     /// Keeps the name reserved for the rest of the run, because its call has got a value.
     pub(super) fn keep(mut self) {
         self.name = None;
     }
 }
 
-impl Drop for Reserved<'_> {
+impl Drop for NameReservation<'_> {
     fn drop(&mut self) {
         if let Some(name) = &self.name {
             self.attempt.replay().free(name);
@@ -353,7 +347,7 @@ impl Drop for Reserved<'_> {
 
 /// Runs the body of a call, and holds back its error until no other step's work is running. Otherwise `try_join!` would
 /// drop that work. An error that is marked with `after_permit` has waited already.
-pub(super) fn finish<T>(
+pub(super) fn run_holding_back_error<T>(
     call: &Call<'_>,
     body: impl Future<Output = Result<T, JobError>>,
 ) -> impl Future<Output = Result<T, JobError>> {
@@ -370,11 +364,11 @@ pub(super) fn finish<T>(
 }
 
 pub(crate) fn step_name(name: &str) -> Result<Name, JobError> {
-    Name::new(name).map_err(lasting)
+    Name::new(name).map_err(permanent_error)
 }
 
 /// Returns the reply, or an error if the store has refused the call because the claim was lost.
-pub(super) fn held(reply: StepReply) -> Result<StepReply, JobError> {
+pub(super) fn unless_refused(reply: StepReply) -> Result<StepReply, JobError> {
     match reply {
         StepReply::Refused => Err(lost_claim()),
         reply => Ok(reply),
@@ -383,12 +377,12 @@ pub(super) fn held(reply: StepReply) -> Result<StepReply, JobError> {
 
 /// Converts an error that another attempt would have too, so that the job is not retried.
 #[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
-pub(crate) fn lasting(error: Error) -> JobError {
+pub(crate) fn permanent_error(error: Error) -> JobError {
     JobError::fail(error.report())
 }
 
 /// The error for a name that was saved by another kind of call, such as `spawn` instead of `step`.
-pub(super) fn other_use(name: &Name) -> JobError {
+pub(super) fn wrong_step_kind(name: &Name) -> JobError {
     JobError::fail(format!(
         "the name {:?} belongs to another kind of step",
         name.as_str()

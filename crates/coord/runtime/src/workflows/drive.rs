@@ -27,7 +27,6 @@ impl Attempt {
             Duration::from_secs(self.options.visibility_timeout_s.unsigned_abs()),
         );
         let driving = poll_fn(|cx| driver.poll(handler.as_mut(), cx));
-        // `as_current` sets a task-local, so that a wait for another job's result can tell which job is waiting.
         match self.as_current(driving).await {
             Ok(result) => return result,
             Err(Suspension::Sleep {
@@ -37,9 +36,9 @@ impl Attempt {
                 Some(error) => self.abort(error),
                 None => self.fall_asleep(steps, drops_other_work),
             },
-            // This worker's code may lack a patch that the job has used. `depart` builds the error that returns the job
-            // to its queue, so that the run does not keep waiting in its slot (CP-22).
-            Err(Suspension::Depart(departure)) => self.abort(Box::pin(self.depart(departure)).await),
+            Err(Suspension::Depart(departure)) => {
+                self.abort(Box::pin(self.error_of_departure(departure)).await);
+            }
         }
         pending().await
     }

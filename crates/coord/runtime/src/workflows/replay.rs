@@ -1,20 +1,13 @@
 //! One run's cache of its job's saved steps (CP-08).
 //!
-//! A *step* is a named value that is stored with a job. A *run* is one execution of the job's handler, which always
-//! starts from the top. Each step that an earlier run saved returns its stored value instead of running again: this is
-//! *replay*. Steps are matched by name, and `sequencer.rs` delivers their values in the recorded order.
-//!
-//! - A *call* is the handler's request for one step, and the value that it gets is an *answer*.
-//! - An *order* is a number from a counter of the job, which grows with each step begun and each answer returned.
-//! - A *note* is a step in which Esker records a fact about another step.
-//! - `spawn_in` is the call that enqueues child jobs within the handler's own transaction. That transaction may be
-//!   rolled back and retried, so this call alone may use a name twice.
+//! Steps are matched by name, and `sequencer.rs` returns their values in the recorded order.
 //!
 //! Invariants:
 //! - The first read fills the cache. A later read replaces only the step that was asked for.
-//! - The cache is not trusted for a step with an *unconfirmed* write, whose outcome the run does not know. Once the run
-//!   is shared with another program (`is_shared`), it is not trusted for a missing step either.
-//! - A name is reserved by one call at a time, so no step gets the value of another.
+//! - The cache is not trusted for a step with an *unconfirmed* write, whose outcome the run does not know. Once the
+//!   handler has the claim's token, it is not trusted for a missing step either.
+//! - A name is reserved by one call at a time, so no step gets the value of another. Only `spawn_in` may use a name
+//!   twice, because the handler's transaction may be rolled back and retried.
 //! - Each new order is higher than all that were loaded or handed out before.
 
 mod call_waker;
@@ -37,16 +30,16 @@ pub(crate) struct Replay {
     steps: Option<BTreeMap<String, Step>>,
     /// The names under which something may have been written that `steps` lacks.
     unconfirmed: BTreeSet<Name>,
-    /// True once the handler has asked for the token that authorises this run's writes. It may pass that token to
-    /// another program, which can then save any step in SQL without this cache knowing.
-    pub(crate) is_shared: bool,
+    /// The handler may pass the claim's token to another program, which can then save any step in SQL without this
+    /// cache knowing.
+    pub(crate) is_token_shared: bool,
     /// True if the run may have saved a step or spawned children. That can reset the job's count of attempts (CP-11).
     pub(crate) has_progressed: bool,
     /// True once the store has refused the run's claim. No step begins after that (CP-01).
     pub(crate) has_lost_claim: bool,
-    /// True if a request to the store was repeated after an error. The first try may have committed, so a save that
-    /// finds its step already stored may have stored it itself.
-    pub(crate) has_retried: bool,
+    /// The first try of a failed request may have committed, so a save that finds its step stored may have stored it
+    /// itself.
+    pub(crate) has_repeated_request: bool,
     /// True if the run has warned that the handler's code does not match the saved steps (CP-17).
     pub(super) has_warned: bool,
     /// True once the run has asked the store to count attempts for each step (CP-11).
@@ -55,18 +48,14 @@ pub(crate) struct Replay {
     pub(crate) locks: HeldLocks,
     /// The highest order that was loaded or handed out.
     last_order: i64,
-    /// The answered steps whose calls the handler has dropped, as the losers of a `select!`. Each stays here until a
-    /// note is saved that excuses later replays from asking for it (CP-17).
+    /// Each loser stays here until a note is saved that excuses later replays from asking for it (CP-17).
     losers: BTreeSet<Name>,
-    /// The names that calls of this run have reserved.
-    used: BTreeMap<Name, ReservedBy>,
+    reserved_names: BTreeMap<Name, ReservedBy>,
     /// For each series `name`, `name#2`, …, a number up to which all names are reserved. Without it, each search for a
     /// free name would start at 1.
     reserved_up_to: BTreeMap<String, u64>,
-    /// The notes that may be saved at the end of the run, by the stored name of the step that each is about (CP-16).
-    ///
-    /// After a crash, a job is run alone, so that another crash can be blamed on its running step. Such a run saves a
-    /// note when a step's work begins. The closing note tells later runs whether that work has crashed too.
+    /// The notes that may be saved at the end of an isolated run, by the stored name of the step that each is about
+    /// (CP-16).
     pub(super) closing_notes: BTreeMap<String, AttemptNote>,
 }
 
@@ -130,10 +119,10 @@ impl Replay {
                 .as_ref()
                 .is_none_or(|steps| !steps.contains_key(name.as_str()))
         };
-        self.unconfirmed.contains(name) || self.is_shared && is_missing()
+        self.unconfirmed.contains(name) || self.is_token_shared && is_missing()
     }
 
-    /// Returns the order for the next step that the handler begins, or the next answer that it gets.
+    /// Returns the order for the next step that the handler begins, or the next value that it gets.
     pub(super) fn next_order(&mut self) -> i64 {
         self.last_order += 1;
         self.last_order
@@ -150,14 +139,14 @@ impl Replay {
         self.get(&name)
     }
 
-    /// Returns `true` if the handler has begun no step since the answer with this order. An unconfirmed write may be
+    /// Returns `true` if the handler has begun no step since the value with this order. An unconfirmed write may be
     /// such a step, and so makes this `false`.
     pub(super) fn ends_with(&self, order: i64) -> bool {
         let mut steps = self.steps.iter().flat_map(BTreeMap::values);
         self.unconfirmed.is_empty() && steps.all(|step| step.begin_order <= Some(order))
     }
 
-    /// Returns the names of the unanswered timeouts of the calls with this name. A call with a time limit, such as
+    /// Returns the names of the open timeouts of the calls with this name. A call with a time limit, such as
     /// `join_within`, stores that limit as a step of its own.
     pub(super) fn open_timeouts(&self, name: &Name) -> Vec<Name> {
         let steps = self.steps.iter().flat_map(BTreeMap::values);
@@ -167,11 +156,11 @@ impl Replay {
 
     /// Reserves a name, because a second step with it would silently get the result of the first.
     pub(super) fn reserve(&mut self, name: &Name) -> Result<(), JobError> {
-        if self.used.contains_key(name) {
-            return Err(clash(name));
+        if self.reserved_names.contains_key(name) {
+            return Err(duplicate_name_error(name));
         }
 
-        self.used.insert(name.clone(), ReservedBy::Step);
+        self.reserved_names.insert(name.clone(), ReservedBy::Step);
         // The handler asks for the step again, so the step has not lost after all.
         self.losers.remove(name);
         Ok(())
@@ -183,7 +172,7 @@ impl Replay {
         loop {
             *number += 1;
             let candidate = Name::trusted(numbered_name(name, *number));
-            if let Entry::Vacant(free) = self.used.entry(candidate.clone()) {
+            if let Entry::Vacant(free) = self.reserved_names.entry(candidate.clone()) {
                 free.insert(ReservedBy::Step);
                 return candidate;
             }
@@ -198,18 +187,22 @@ impl Replay {
         replayed: Option<u64>,
     ) -> Result<(), JobError> {
         let reserved_by = replayed.map_or(ReservedBy::Spawned, ReservedBy::Replayed);
-        if self.used.get(name).is_some_and(|earlier| *earlier != reserved_by) {
-            return Err(clash(name));
+        if self
+            .reserved_names
+            .get(name)
+            .is_some_and(|earlier| *earlier != reserved_by)
+        {
+            return Err(duplicate_name_error(name));
         }
 
-        self.used.insert(name.clone(), reserved_by);
+        self.reserved_names.insert(name.clone(), reserved_by);
         Ok(())
     }
 
     /// Ends the reservation of a call that has failed or was dropped, so that the next call can get the same name. If
-    /// the step has a saved answer, it becomes a loser.
+    /// the handler has had the step's value, it becomes a loser.
     pub(super) fn free(&mut self, name: &Name) {
-        self.used.remove(name);
+        self.reserved_names.remove(name);
         if self.get(name).is_some_and(|step| step.answer_order.is_some()) {
             self.losers.insert(name.clone());
         }
@@ -227,7 +220,7 @@ impl Replay {
 }
 
 /// Returns the error for a name that two calls of one run use.
-fn clash(name: &Name) -> JobError {
+fn duplicate_name_error(name: &Name) -> JobError {
     JobError::fail(format!(
         "two steps have the name {:?}; in a loop, number them",
         name.as_str()
@@ -251,7 +244,7 @@ mod tests {
         }
 
         // A search from the start would now find `m`.
-        replay.used.clear();
+        replay.reserved_names.clear();
         assert_eq!(replay.reserve_next("m").as_str(), "m#5");
     }
 }

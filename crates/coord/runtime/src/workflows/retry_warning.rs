@@ -1,9 +1,8 @@
 //! The warning before a redrive retries a step whose failure the workflow has already reacted to (CI-16).
 //!
-//! A workflow is a job that runs in named *steps*, whose results are saved. A *redrive* makes a dead (failed) job
-//! pending again, and retries the step whose error ended it. If the workflow had already compensated for that error,
-//! such as with a refund, the redrive does not undo the compensation. So the command line and the dashboard name the
-//! steps that finished after the failure. A step's `begin_order` is its position in the job's history.
+//! A redrive retries the step whose error ended the job. If the workflow had already compensated for that error, such
+//! as with a refund, the redrive does not undo the compensation. So the command line and the dashboard name the steps
+//! that finished after the failure.
 
 use std::fmt;
 
@@ -91,11 +90,10 @@ impl fmt::Display for RetryWarning {
     }
 }
 
-/// Returns `true` for a step that has run the application's code or spawned child jobs. Sleeps and waits, which have a
-/// deadline, and signals (values sent to the job) change nothing outside the job.
+/// Returns `true` for a step that has run the application's code or spawned child jobs. Sleeps, waits and signals
+/// change nothing outside the job.
 fn is_work(step: &Step) -> bool {
     let is_result = step.value.is_some() && step.deadline.is_none() && !step.is_signal();
-    // Two kinds of saved values are only bookkeeping: the job's own result, and a patch, which records whether the
-    // job follows a change of the workflow's code.
+    // The job's own result and a patch's note are only bookkeeping.
     step.children.is_some() || is_result && step.name != RESULT_STEP && decode_patch(step).is_none()
 }

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{calls::lasting, retries::StepPolicy};
+use super::{calls::permanent_error, retries::StepPolicy};
 use crate::{
     Effects, StepAction, StepReply, encode,
     worker::{attempt::Attempt, error::JobError},
@@ -81,12 +81,12 @@ impl Attempt {
     ) -> Result<(), JobError> {
         let stored_name = self.replay().run.stored_names.get(name).cloned();
         let (call, name) = self.begin_call(stored_name.as_deref().unwrap_or(name))?;
-        let save = StepAction::Save(self.handle.claim.clone(), encode(value).map_err(lasting)?);
+        let save = StepAction::Save(self.handle.claim.clone(), encode(value).map_err(permanent_error)?);
         match call.run(self.write_in(effects, &name, save)).await? {
             StepReply::Stored(_) => {
                 // The transaction locks the job from here on, so the run's other writes must time out rather than
                 // deadlock.
-                self.has_saved_in.store(true, Relaxed);
+                self.is_locked_by_save.store(true, Relaxed);
                 Ok(())
             }
             _ => Err(JobError::retry(format!(

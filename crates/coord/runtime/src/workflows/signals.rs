@@ -1,10 +1,8 @@
 //! Signals: named values that any program sends to a job, whose handler waits for them (CP-04, CP-09).
 //!
-//! A signal is stored as a *step*, one of the job's named values, so it may arrive before the handler asks for it. A
-//! job that has failed permanently is *dead*, until a *redrive* makes it pending again.
-//!
-//! There are two ways to deliver one. `signal` delivers a single value for each name, and refuses a second. `send`
-//! delivers any number of values under one name, and the handler receives them in order.
+//! A signal is stored as a step, so it may arrive before the handler asks for it. `signal` delivers a single value for
+//! each name, and refuses a second. `send` delivers any number of values under one name, which the handler receives in
+//! order.
 
 use serde::Serialize;
 use serde_json::value::RawValue;

@@ -14,7 +14,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
 
 use super::{
-    calls::nested,
+    calls::nested_step_error,
     retries::{StepAttempt, StepOutcome, StepPolicy},
     step_error::StepError,
 };
@@ -40,7 +40,7 @@ impl Attempt {
         F: Future<Output = Result<T, JobError>>,
     {
         if self.sequencer.is_inside_call() {
-            return self.interrupt(nested(name)).await;
+            return self.interrupt(nested_step_error(name)).await;
         }
 
         let begin_attempt = |attempt: StepAttempt| {

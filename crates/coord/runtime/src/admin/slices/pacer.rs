@@ -3,8 +3,7 @@
 //! SQLite has no queue of writers. Its busy handler sleeps up to 100 ms between two attempts, so a waiting
 //! application can miss any number of shorter gaps.
 //!
-//! A bulk operation commits in *slices*, which are short transactions. It runs them back to back for one *burst*, and
-//! then pauses.
+//! A bulk operation commits its slices back to back for one `BURST`, and then pauses.
 
 use std::time::Duration;
 

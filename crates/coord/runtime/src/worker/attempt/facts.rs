@@ -40,9 +40,8 @@ impl<'a> HandlerTimer<'a> {
     /// Starts the timer, and records how long the job has waited: in its queue until the claim, and in this worker
     /// since the claim was requested.
     pub(crate) fn start(job: &'a Attempt) -> Self {
-        // `waited` is in seconds of the store's clock. `asked` is when this process requested the claim.
-        let until_claim = Duration::from_secs(waited(job).try_into().unwrap_or(0));
-        let wait = until_claim.saturating_add(job.handle.asked.elapsed());
+        let until_claim = Duration::from_secs(ready_seconds(job).try_into().unwrap_or(0));
+        let wait = until_claim.saturating_add(job.handle.requested_at.elapsed());
         job.facts.wait.get_or_init(|| wait);
 
         Self {
@@ -59,7 +58,7 @@ impl Drop for HandlerTimer<'_> {
 }
 
 /// The seconds for which a job was ready before it was claimed.
-pub(crate) fn waited(job: &Job) -> i64 {
+pub(crate) fn ready_seconds(job: &Job) -> i64 {
     job.claimed_at.map_or(0, |claimed| {
         claimed.saturating_sub(job.run_at.max(job.created_at))
     })

@@ -33,8 +33,14 @@ pub(crate) struct ResultWaits {
 struct OpenWaits {
     /// Numbers the waits, because one handler may have several at a time.
     last_number: u64,
-    /// The queue and the id of each awaited job and the waiting run, by the waiting job and the number of the wait.
-    awaited: BTreeMap<(i64, u64), (Name, i64, Weak<Attempt>)>,
+    /// By the waiting job's id and the number of the wait.
+    awaited: BTreeMap<(i64, u64), OpenWait>,
+}
+
+struct OpenWait {
+    awaited_queue: Name,
+    awaited_id: i64,
+    waiting_run: Weak<Attempt>,
 }
 
 /// A handler's wait for the result of another job. Dropping it ends the wait.
@@ -52,8 +58,14 @@ impl ResultWait {
         let mut open = waits.lock();
         open.last_number += 1;
         let key = (waiting.id, open.last_number);
-        open.awaited
-            .insert(key, (Name::trusted(queue), id, Arc::downgrade(&waiting.shared())));
+        open.awaited.insert(
+            key,
+            OpenWait {
+                awaited_queue: Name::trusted(queue),
+                awaited_id: id,
+                waiting_run: Arc::downgrade(&waiting.shared()),
+            },
+        );
         waits.has_begun.notify_one();
 
         Some(Self {
@@ -95,7 +107,7 @@ impl ResultWaits {
         let open = self.lock();
         open.awaited
             .iter()
-            .map(|((job, _), (queue, id, _))| (*job, (queue.clone(), *id)))
+            .map(|((job, _), wait)| (*job, (wait.awaited_queue.clone(), wait.awaited_id)))
             .collect()
     }
 
@@ -107,8 +119,8 @@ impl ResultWaits {
     /// Returns the run of a job, if that still waits.
     pub(crate) fn run_of(&self, job: i64) -> Option<Arc<Attempt>> {
         let open = self.lock();
-        let (_, (.., run)) = open.awaited.range((job, 0)..=(job, u64::MAX)).next()?;
-        run.upgrade()
+        let (_, wait) = open.awaited.range((job, 0)..=(job, u64::MAX)).next()?;
+        wait.waiting_run.upgrade()
     }
 
     fn lock(&self) -> MutexGuard<'_, OpenWaits> {

@@ -1,7 +1,4 @@
 //! The options of a consumer that a worker runs.
-//!
-//! A *consumer* is a named reader of a stream, whose handler gets the events in *batches*. Each worker that has the
-//! consumer is a *replica*, and only the replica that holds the consumer's lock runs it.
 
 use std::time::Duration;
 

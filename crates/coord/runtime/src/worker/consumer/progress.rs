@@ -1,10 +1,5 @@
 //! The next batch of a consumer, and what follows from its handler's result (CS-13, CS-15).
 //!
-//! A *consumer* is a named reader of a stream. Its *offset* is the position of the last event that it has handled, and
-//! a handler *saves* a batch by moving that offset past it. Each worker that has the consumer is a *replica*, and only
-//! the one with the consumer's lock runs it. A *seek* sets the offset from outside, and a *rewind* is a seek to 0. A
-//! *trim* deletes a stream's oldest events.
-//!
 //! The stored offset decides whether a batch is done, whatever the handler has returned. After a failure, the
 //! consumer is *narrowed*: it handles the events of that batch one at a time, to isolate the event that fails. The
 //! failure is stored with the consumer, so that another replica can continue from it.
@@ -18,7 +13,7 @@ use crate::{
 };
 
 /// The back-off begins with a second, and stops doubling after this many attempts, at about a minute.
-const LAST_DOUBLING: i64 = 7;
+const LAST_DOUBLED_ATTEMPT: i64 = 7;
 
 /// The failures in a row after which a replica lets the next one have the lock.
 const FAILURES_PER_TURN: i64 = 3;
@@ -47,8 +42,8 @@ pub(super) enum AfterBatch {
     },
 }
 
-/// What decides which replicas may run the consumer, as it was last read.
-pub(super) struct Control {
+/// Decides which replicas may run the consumer. It is as it was last read.
+pub(super) struct ReplicaAccess {
     pub(super) version: i64,
     is_paused: bool,
 }
@@ -58,19 +53,18 @@ pub(super) struct ConsumerProgress<'a> {
     consumer: &'a Consumer,
     /// The stored offset, as it was last read.
     offset: i64,
-    pub(super) control: Control,
+    pub(super) access: ReplicaAccess,
     /// True if `handle` has just read the offset, so that `next_batch` need not read it again.
     is_offset_fresh: bool,
     /// True once this replica has read the offset under its present lock.
     pub(super) has_started: bool,
     /// The failed attempts at that offset.
     failures: i64,
-    /// The events up to this offset are handled one at a time.
-    narrowed_to: i64,
+    narrowed_up_to: i64,
     /// True if the store had a failure of this consumer at the last `load`, at any offset.
     has_stored_failure: bool,
     /// Describes the batch whose handler has not returned, so that `resume` can report it if the handler is dropped.
-    running: Option<ConsumerFailure>,
+    running_batch: Option<ConsumerFailure>,
 }
 
 impl<'a> ConsumerProgress<'a> {
@@ -78,22 +72,22 @@ impl<'a> ConsumerProgress<'a> {
         Self {
             consumer,
             offset: 0,
-            control: Control {
+            access: ReplicaAccess {
                 version: consumer.options.version,
                 is_paused: false,
             },
             is_offset_fresh: false,
             has_started: false,
             failures: 0,
-            narrowed_to: 0,
+            narrowed_up_to: 0,
             has_stored_failure: false,
-            running: None,
+            running_batch: None,
         }
     }
 
     /// True if the consumer has another version than this replica (CS-28).
     pub(super) fn is_shut_out(&self) -> bool {
-        self.control.version != self.consumer.options.version
+        self.access.version != self.consumer.options.version
     }
 
     /// Reads the consumer, and stores it first if it is missing.
@@ -118,7 +112,7 @@ impl<'a> ConsumerProgress<'a> {
                 // Handlers take offset 0 to mean that they get the stream from its start, which is not true after a trim.
                 stream.start_offset().await?
             };
-            let version = self.control.version;
+            let version = self.access.version;
             stream
                 .change_consumer(name.as_str(), ConsumerChange::Create { offset, version })
                 .await?;
@@ -129,11 +123,11 @@ impl<'a> ConsumerProgress<'a> {
     pub(super) async fn load(&mut self) -> Result<bool> {
         let stored = self.read_or_create().await?;
         self.has_started = true;
-        let has_moved = (stored.offset, stored.version) != (self.offset, self.control.version);
-        (self.control.version, self.control.is_paused) = (stored.version, stored.is_paused);
+        let has_moved = (stored.offset, stored.version) != (self.offset, self.access.version);
+        (self.access.version, self.access.is_paused) = (stored.version, stored.is_paused);
         // A seek backwards ends the narrowing.
         if stored.offset < self.offset {
-            self.narrowed_to = 0;
+            self.narrowed_up_to = 0;
         }
         if has_moved {
             self.offset = stored.offset;
@@ -148,7 +142,7 @@ impl<'a> ConsumerProgress<'a> {
             .filter(|failure| failure.saved_offset == stored.offset);
         if let Some(failure) = current.and_then(|failure| ConsumerFailure::from_json(&failure.json)) {
             self.failures = self.failures.max(failure.attempt);
-            self.narrowed_to = self.narrowed_to.max(failure.last_offset);
+            self.narrowed_up_to = self.narrowed_up_to.max(failure.last_offset);
         }
         Ok(has_moved)
     }
@@ -161,7 +155,7 @@ impl<'a> ConsumerProgress<'a> {
         self.is_offset_fresh = false;
         let has_moved = self.load().await?;
 
-        if let Some(mut failure) = self.running.take().filter(|_| !has_moved) {
+        if let Some(mut failure) = self.running_batch.take().filter(|_| !has_moved) {
             failure.attempt = self.failures + 1;
             LOCK_LOST.clone_into(&mut failure.error);
             self.note_failure(failure, handler).await;
@@ -182,7 +176,7 @@ impl<'a> ConsumerProgress<'a> {
                     stream: stream.clone(),
                     consumer: name.clone(),
                     saved_offset: self.offset,
-                    version: self.control.version,
+                    version: self.access.version,
                     missed,
                     attempt: self.failures + 1,
                     events,
@@ -196,11 +190,11 @@ impl<'a> ConsumerProgress<'a> {
         if !std::mem::take(&mut self.is_offset_fresh) {
             self.load().await?;
         }
-        if self.control.is_paused || self.is_shut_out() {
+        if self.access.is_paused || self.is_shut_out() {
             return Ok(Vec::new());
         }
 
-        let limit = if self.offset < self.narrowed_to {
+        let limit = if self.offset < self.narrowed_up_to {
             1
         } else {
             options.batch_size
@@ -226,7 +220,7 @@ impl<'a> ConsumerProgress<'a> {
             batch.missed
         );
         self.note_failure(failure, handler).await;
-        pause(backoff(batch.attempt.min(LAST_DOUBLING), 1), false)
+        repeat_after(backoff(batch.attempt.min(LAST_DOUBLED_ATTEMPT), 1))
     }
 
     /// Returns `true` if another replica should try, because the fault may be this one's (CS-15).
@@ -247,9 +241,9 @@ impl<'a> ConsumerProgress<'a> {
         let offsets = batch.events[0].offset..=batch.last_offset();
         let mut failure = ConsumerFailure::new(&batch.stream.name, &batch.consumer, offsets, batch.attempt);
 
-        self.running = Some(failure.clone());
+        self.running_batch = Some(failure.clone());
         let result = handler.handle(batch).await;
-        self.running = None;
+        self.running_batch = None;
 
         // If the offset cannot be read, the handler's error must still be reported.
         let has_moved = match (self.load().await, &result) {
@@ -272,12 +266,12 @@ impl<'a> ConsumerProgress<'a> {
         let delay_s = match error.action {
             FailureAction::Retry(Some(delay_s)) => delay_s,
             FailureAction::Retry(None) | FailureAction::Crash | FailureAction::Fail => {
-                backoff(failure.attempt.min(LAST_DOUBLING), 1)
+                backoff(failure.attempt.min(LAST_DOUBLED_ATTEMPT), 1)
             }
             FailureAction::Snooze(delay_s) | FailureAction::Decline(delay_s) => {
-                return Ok(pause(delay_s, false));
+                return Ok(repeat_after(delay_s));
             }
-            FailureAction::Release | FailureAction::Replay => return Ok(pause(0, false)),
+            FailureAction::Release | FailureAction::Replay => return Ok(repeat_after(0)),
         };
 
         if has_moved {
@@ -287,13 +281,16 @@ impl<'a> ConsumerProgress<'a> {
 
         let is_narrowing = failure.first_offset < failure.last_offset;
         self.note_failure(failure, handler).await;
-        Ok(pause(delay_s, is_narrowing))
+        Ok(AfterBatch::BackOff {
+            delay: back_off_time(delay_s),
+            is_narrowing,
+        })
     }
 
     /// Counts, stores and reports a failure, and narrows the consumer up to the end of the failed batch.
     async fn note_failure(&mut self, failure: ConsumerFailure, handler: &impl BatchHandler) {
         self.failures = failure.attempt;
-        self.narrowed_to = self.narrowed_to.max(failure.last_offset);
+        self.narrowed_up_to = self.narrowed_up_to.max(failure.last_offset);
 
         self.store_failure(Some(&failure)).await;
         handler.report(failure);
@@ -338,8 +335,15 @@ impl<'a> ConsumerProgress<'a> {
     }
 }
 
-/// Returns a back-off of at least a second, so that no handler can keep the database busy.
-fn pause(delay_s: i64, is_narrowing: bool) -> AfterBatch {
-    let delay = Duration::from_secs(delay_s.max(1).unsigned_abs());
-    AfterBatch::BackOff { delay, is_narrowing }
+/// A back-off lasts at least a second, so that no handler can keep the database busy.
+fn back_off_time(delay_s: i64) -> Duration {
+    Duration::from_secs(delay_s.max(1).unsigned_abs())
+}
+
+/// Backs off, and then handles the same events again.
+fn repeat_after(delay_s: i64) -> AfterBatch {
+    AfterBatch::BackOff {
+        delay: back_off_time(delay_s),
+        is_narrowing: false,
+    }
 }

@@ -1,8 +1,5 @@
 //! The reasons for a dispatcher to poll a queue again: its wakes, its next due time, and the safety interval (CQ-07,
 //! CW-05).
-//!
-//! A *dispatcher* runs the jobs of several queues, and identifies each queue by its position in its list. A *wake* is a
-//! hint that a queue has changed. Wakes can be lost, so all queues are also polled at a fixed *safety interval*.
 
 use std::{
     sync::Arc,
@@ -19,7 +16,7 @@ use futures_util::{
 
 use crate::{BoxFuture, Channel, Engine, Error, NextTime, Result, WakeReceiver, wakes::wait};
 
-/// The wakes of several channels, each as the position of its channel. It ends when the store is closed.
+/// The wakes of several channels, each as the index of its channel. It ends when the store is closed.
 pub(super) type Wakes = SelectAll<BoxStream<'static, usize>>;
 
 /// Listens on all `channels`, and merges their wakes into one stream.
@@ -45,9 +42,9 @@ pub(super) async fn listen(engine: &dyn Engine, channels: Vec<Channel>) -> Resul
 
 /// A reason to poll one queue, or all of them.
 pub(super) enum Alarm {
-    /// The queue at this position was woken.
+    /// The queue at this index was woken.
     Wake(usize),
-    /// The timer of the queue at this position has fired.
+    /// The timer of the queue at this index has fired.
     Timer(usize),
     /// The safety interval has passed, so any queue may have missed a wake.
     Safety,
@@ -57,19 +54,17 @@ pub(super) enum Alarm {
 pub(super) struct Alarms {
     engine: Arc<dyn Engine>,
     wakes: Wakes,
-    /// The timers of all queues. Each resolves to its queue's position, or to an error if it was replaced.
+    /// Each resolves to its queue's index, or to an error if it was replaced.
     timers: FuturesUnordered<Abortable<BoxFuture<'static, usize>>>,
-    /// The handle that aborts each queue's latest timer.
-    current: Vec<Option<AbortHandle>>,
-    /// Resolves when the current safety interval ends.
-    safety: BoxFuture<'static, ()>,
+    abort_handles: Vec<Option<AbortHandle>>,
+    safety_timer: BoxFuture<'static, ()>,
 }
 
 impl Alarms {
     pub(super) fn new(engine: Arc<dyn Engine>, wakes: Wakes) -> Self {
         Self {
-            safety: wait::safety_interval(&*engine),
-            current: vec![None; wakes.len()],
+            safety_timer: wait::safety_interval(&*engine),
+            abort_handles: vec![None; wakes.len()],
             timers: FuturesUnordered::new(),
             wakes,
             engine,
@@ -96,7 +91,7 @@ impl Alarms {
     fn set(&mut self, queue: usize, timer: BoxFuture<'static, ()>) {
         let (timer, handle) = abortable(timer.map(move |()| queue).boxed());
         self.timers.push(timer);
-        if let Some(earlier) = self.current[queue].replace(handle) {
+        if let Some(earlier) = self.abort_handles[queue].replace(handle) {
             earlier.abort();
         }
     }
@@ -109,8 +104,8 @@ impl Alarms {
             }
         }
 
-        if self.safety.poll_unpin(cx).is_ready() {
-            self.safety = wait::safety_interval(&*self.engine);
+        if self.safety_timer.poll_unpin(cx).is_ready() {
+            self.safety_timer = wait::safety_interval(&*self.engine);
             return Poll::Ready(Ok(Alarm::Safety));
         }
 

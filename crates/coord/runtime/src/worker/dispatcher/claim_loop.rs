@@ -1,29 +1,11 @@
 //! The loop that claims jobs for all queues of a dispatcher (CQ-18).
 //!
-//! The *dispatcher* is the part of a worker that runs the handlers. It identifies a queue by its position in
-//! `Dispatcher::queues`. A *claim* takes ready jobs for this worker for a limited time, and an *acknowledgement* marks
-//! a claimed job as done. A *poll* only reads whether a queue has ready jobs. A *slot* is the capacity for one claimed
-//! job. With *prefetching*, a queue's jobs are claimed before a handler is free to run them.
+//! Each round waits for a free slot or an [`Alarm`], and *polls* the queues whose [`Readiness`] is unknown: it reads
+//! whether they have ready jobs. The [`ClaimPlanner`] then divides the free slots among the most urgent *candidates*,
+//! which are the queues that may have jobs. One call to the engine, the *exchange*, acknowledges the finished jobs and
+//! claims their replacements in the same commit (`claim_loop/exchange.rs`).
 //!
-//! Each step waits for a free slot or an *alarm*, and polls the queues whose state is unknown. The planner then divides
-//! the free slots among the most urgent queues, and gives each a *quota*. One call to the database engine, the
-//! *exchange*, acknowledges the finished jobs and claims their replacements in the same commit.
-//!
-//! # Alarms
-//!
-//! An alarm is a queue's timer, a *wake*, or the *safety interval*. A wake is a hint that a queue has changed. It can
-//! be lost, so idle queues are also polled at the safety interval. Alarms, polls and claims update each queue's
-//! `Readiness`:
-//!
-//! - `Woken`: the queue probably has a job.
-//! - `Drained`: it probably has none, and needs a poll before a claim.
-//! - `Ready(priority)`: it has ready jobs of at most that priority.
-//! - `Idle`: it is left alone until an alarm. All other queues are *candidates* for a claim.
-//!
-//! To keep all workers from answering each wake, some *stand by* and leave it to the one that is *on duty*. A worker on
-//! duty that cannot claim must *hand over*, which wakes the other workers again (`standby.rs`).
-//!
-//! A job whose last attempt follows a crash is a *suspect*, and runs alone (`claim_loop/suspects.rs`).
+//! [`Standby`] keeps all workers from reacting to each wake. `claim_loop/suspects.rs` lets a suspect run alone.
 //!
 //! # Invariants
 //!
@@ -34,43 +16,31 @@
 //! - A suspect starts only after the dispatcher's other jobs have ended. Nothing is claimed while it runs.
 //! - When the loop ends for any reason, the dispatcher stops.
 
+mod exchange;
 mod suspects;
 
 use std::{
     future::poll_fn,
     mem::{replace, take},
-    pin::pin,
-    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
 
 use esker_db_api::{Backoff, Instant};
-use futures_util::future::{Either, select, try_join};
+use futures_util::future::try_join;
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 
-use self::suspects::Suspect;
 use super::{
     ClaimedJob, Dispatcher,
     alarms::{self, Alarm, Alarms},
-    claim_planner::{ClaimPlanner, QueueQuota, Readiness},
+    claim_planner::{ClaimPlanner, Readiness},
     lookahead::Lookahead,
-    lost_claims::UnansweredClaim,
     maintenance,
     slots::Slots,
     standby::{Deferral, Standby},
-    unused_places::{PATIENCE, UnusedPlaces},
+    unused_places::{UNUSED_PLACE_TIMEOUT, UnusedPlaces},
 };
-use crate::{
-    Admission, BoxFuture, ClaimReply, ClaimRequest, Error, Exchange, JobHandle, NextTime, Outcome, QueuePoll,
-    Result, channels,
-    queues::queue::new_token,
-    worker::{
-        isolation::Permits,
-        start::{Assignment, Placement},
-    },
-};
+use crate::{Admission, BoxFuture, Error, NextTime, QueuePoll, Result, channels};
 
 /// If the next job is further away than this, the worker checks whether the clock was set back.
 const LONG_WAIT: Duration = Duration::from_mins(1);
@@ -104,12 +74,12 @@ pub(super) fn run(
             histories: vec![QueueHistory::default(); dispatcher.queues.len()],
             lookahead: Lookahead::default(),
             has_new_jobs: false,
-            is_waiting: false,
+            is_waiting_for_alarm_or_slot: false,
             last_attempts_wait_until: None,
         };
 
         while !stopping.is_cancelled() {
-            match claims.step().await {
+            match claims.run_round().await {
                 Ok(true) => backoff.reset(),
                 Ok(false) => {}
                 Err(error) => {
@@ -186,39 +156,35 @@ struct QueueHistory {
     /// other transactions have locked them.
     contention: Backoff,
     /// The distant due time that last caused a check whether the clock was set back (CX-14).
-    checked_time: Option<i64>,
+    clock_checked_for: Option<i64>,
     /// True if only the safety interval has made the queue a candidate. If a claim then gets a job, that job's wake was
     /// lost, which the engine counts (CW-05).
     lacks_wake: bool,
     unused_places: UnusedPlaces,
 }
 
-/// The state that the loop keeps between its steps.
+/// The state that the loop keeps between its rounds.
 struct ClaimLoop<'d> {
     dispatcher: &'d Dispatcher,
     slots: Slots,
-    /// Sends the claimed jobs to the dispatcher, which runs their handlers.
     jobs: mpsc::UnboundedSender<Vec<ClaimedJob>>,
     alarms: Alarms,
     standby: Standby,
-    /// Tracks each queue's readiness, and divides the free slots among the candidates.
     planner: ClaimPlanner,
-    /// One entry for each queue.
     histories: Vec<QueueHistory>,
     lookahead: Lookahead,
     /// True if the latest claim has got jobs, which may not have reached their handlers yet.
     has_new_jobs: bool,
-    /// True if nothing can be claimed before the next alarm or free slot.
-    is_waiting: bool,
+    is_waiting_for_alarm_or_slot: bool,
     /// While another dispatcher's suspect holds the permits, this loop claims no last attempts. From this time on, it
     /// claims them without permits (CJ-21).
     last_attempts_wait_until: Option<Instant>,
 }
 
 impl ClaimLoop<'_> {
-    /// Waits until there may be something to claim, and claims it. Returns `true` if a candidate had a free
-    /// slot, so that the step has used the database, and the back-off after errors can be reset.
-    async fn step(&mut self) -> Result<bool> {
+    /// Waits until there may be something to claim, and claims it. Returns `true` if a candidate had a free slot, so
+    /// that the round has used the database, and the back-off after errors can be reset.
+    async fn run_round(&mut self) -> Result<bool> {
         let stopping = &self.dispatcher.stopping;
         stopping
             .run_until_cancelled(poll_fn(|cx| self.receive(cx)))
@@ -245,13 +211,13 @@ impl ClaimLoop<'_> {
         if quotas.is_empty() || stopping.is_cancelled() {
             // There is no claim to share a commit with, so the finished jobs acknowledge themselves.
             self.slots.decline_acks();
-            self.is_waiting = true;
+            self.is_waiting_for_alarm_or_slot = true;
             if self.planner.candidates().next().is_none() {
                 // No queue has a backlog, so the next claim starts with equal quotas again.
-                self.planner.rest();
+                self.planner.reset_batch_size();
             }
         } else if self.recheck_urgent_queues() {
-            // Only acknowledge. The next step polls again and claims.
+            // Only acknowledge. The next round polls again and claims.
             self.exchange(&[], Admission::All, None).await?;
         } else if let Some(suspect) = self.claim(&quotas).await? {
             self.standby.hand_over_all();
@@ -260,7 +226,7 @@ impl ClaimLoop<'_> {
 
         // Leave the queues that may have jobs to other workers if this one cannot claim now.
         for (queue, _) in self.planner.candidates() {
-            if self.is_waiting || self.free_slots(queue) == 0 {
+            if self.is_waiting_for_alarm_or_slot || self.free_slots(queue) == 0 {
                 self.standby.hand_over(queue);
             }
         }
@@ -290,7 +256,7 @@ impl ClaimLoop<'_> {
     /// Processes ended jobs and alarms. Returns `Pending` until there may be something to claim.
     fn receive(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         // Any message from the slots ends the wait, because a slot may have become free.
-        self.is_waiting &= !self.slots.receive(cx);
+        self.is_waiting_for_alarm_or_slot &= !self.slots.receive(cx);
 
         let mut woken = Vec::new();
         while let Poll::Ready(alarm) = self.alarms.poll_next(cx) {
@@ -298,7 +264,7 @@ impl ClaimLoop<'_> {
                 Alarm::Wake(queue) => woken.push(queue),
                 Alarm::Timer(queue) => self.wake(queue, Readiness::Woken),
                 Alarm::Safety => {
-                    self.is_waiting = false;
+                    self.is_waiting_for_alarm_or_slot = false;
                     for (readiness, history) in self.planner.queues.iter_mut().zip(&mut self.histories) {
                         if *readiness == Readiness::Idle {
                             *readiness = Readiness::Drained;
@@ -309,8 +275,7 @@ impl ClaimLoop<'_> {
             }
         }
 
-        // `Standby` decides whether a wake is answered now or deferred. A worker that finds a queue idle announces
-        // that, which cancels the deferred wakes of other workers. The announcements are read before the new wakes are
+        // An announcement of another worker cancels deferred wakes. The announcements are read before the new wakes are
         // noted, so that they cancel only earlier wakes.
         let running = self.slots.running();
         self.standby.receive(cx);
@@ -320,11 +285,9 @@ impl ClaimLoop<'_> {
             }
         }
 
-        // `take_due` returns the queues whose deferral is over. Its last argument ends the deferrals early.
-        //
-        // A busy worker *yields*: it defers a wake for a moment, so that an idle worker can claim first. It stops
-        // yielding if it is about to claim anyway, because the deferred queue may have a more urgent job (CQ-19). It
-        // also stops if a job has finished, because that acknowledgement can share the claim's commit.
+        // A busy worker stops yielding if it is about to claim anyway, because the deferred queue may have a more
+        // urgent job (CQ-19). It also stops if a job has finished, because that acknowledgement can share the claim's
+        // commit.
         let has_other_work = self.planner.candidates().next().is_some();
         let stops_yielding = has_other_work || self.slots.finished().next().is_some();
         for queue in self
@@ -343,16 +306,16 @@ impl ClaimLoop<'_> {
             self.wake(queue, Readiness::Drained);
         }
 
-        if self.is_waiting {
+        if self.is_waiting_for_alarm_or_slot {
             Poll::Pending
         } else {
             Poll::Ready(Ok(()))
         }
     }
 
-    /// Makes the next step look at a queue.
+    /// Makes the next round look at a queue.
     fn wake(&mut self, queue: usize, readiness: Readiness) {
-        self.is_waiting = false;
+        self.is_waiting_for_alarm_or_slot = false;
         self.planner.queues[queue] = readiness;
         self.histories[queue].lacks_wake = false;
         self.histories[queue].empty_claim = None;
@@ -422,205 +385,18 @@ impl ClaimLoop<'_> {
                 history.contention.reset();
                 // A long wait may result from a clock that was set back. Check that once for each due time.
                 let distant = time.filter(|time| time.wait > LONG_WAIT).map(|time| time.at);
-                if distant.is_some() && replace(&mut history.checked_time, distant) != distant {
+                if distant.is_some() && replace(&mut history.clock_checked_for, distant) != distant {
                     self.dispatcher
                         .maintenance
                         .check_clock(self.dispatcher.queues[queue].name.clone());
                 }
 
                 match poll {
-                    QueuePoll::BehindTenant(_) => self.alarms.set_within(queue, time, PATIENCE),
+                    QueuePoll::BehindTenant(_) => self.alarms.set_within(queue, time, UNUSED_PLACE_TIMEOUT),
                     _ => self.alarms.set_at(queue, time),
                 }
                 self.standby.note_idle(queue, time, self.slots.running());
                 Readiness::Idle
-            }
-        }
-    }
-
-    /// Acknowledges the finished jobs and claims new ones in one commit. Each job on its last attempt gets
-    /// one of the permits.
-    ///
-    /// Sends the claimed jobs to the dispatcher, and returns the first suspect that a claim has met.
-    async fn exchange(
-        &mut self,
-        quotas: &[QueueQuota],
-        admission: Admission,
-        mut permits: Option<Permits>,
-    ) -> Result<Option<Suspect>> {
-        let Dispatcher {
-            engine,
-            queues,
-            worker,
-            ..
-        } = self.dispatcher;
-
-        // A random number that is stored with the claims. It finds their jobs again if the reply is lost.
-        let token = new_token();
-        let mut exchange = Exchange {
-            acks: self.slots.acks(),
-            claims: Vec::new(),
-            worker: worker.clone(),
-            token,
-        };
-        // Subscribe before the claim, so that its jobs miss no signal. `taken` fires when a claimed job may have been
-        // cancelled, and `configured` when the queue's settings have changed.
-        let mut receivers = Vec::new();
-        let ahead = self.jobs_ahead(quotas, admission);
-        for quota in quotas {
-            let queue = &queues[quota.queue];
-            exchange.claims.push(ClaimRequest {
-                queue: queue.name.clone(),
-                count: quota.count,
-                ahead,
-                min_priority: quota.min_priority,
-                admission,
-            });
-            receivers.push((
-                queue.taken.subscribe(),
-                queue.may_prefetch().then(|| queue.configured.subscribe()),
-            ));
-        }
-
-        let asked = Instant::now();
-        // A stop does not interrupt the exchange. Otherwise jobs could be claimed that nobody works on. If the reply is
-        // slow, the claims that the exchange may have made are renewed meanwhile, so that they do not expire.
-        let names = quotas.iter().map(|quota| &queues[quota.queue].name);
-        let renewing = self.dispatcher.lost_claims.renew_while_overdue(names, token);
-        let Either::Left((reply, _)) = select(engine.exchange(exchange), pin!(renewing)).await else {
-            unreachable!("the renewals never end")
-        };
-        let reply = reply.inspect_err(|error| {
-            self.slots.fail_acks(error);
-            if error.outcome() == Outcome::Unknown {
-                self.note_unanswered(quotas, admission, token);
-            }
-        })?;
-
-        self.slots.confirm_acks(&reply.acked);
-        self.slots.begin_batch(asked.elapsed());
-        // If the claim has replaced finished jobs, adapt the size of later quotas to how well the first was filled.
-        if !reply.acked.is_empty() && !quotas.is_empty() {
-            self.planner
-                .resize(quotas[0].count, reply.claims[0].jobs.len().min(quotas[0].count));
-        }
-        self.note_claims(quotas, &reply.claims);
-
-        // Give each claimed job a slot. The jobs share the timers for the first renewal of their claims.
-        let first_renewals = Arc::default();
-        let mut suspect = None;
-        let mut jobs = Vec::new();
-        for ((quota, reply), (taken, configured)) in quotas.iter().zip(reply.claims).zip(receivers) {
-            // A claim also marks jobs as dead, such as those without attempts left. The dispatcher reports them.
-            self.dispatcher.deaths.add(reply.dead);
-            for (position, claimed) in reply.jobs.into_iter().enumerate() {
-                let is_last = claimed.job.attempts >= claimed.job.options.max_attempts;
-                jobs.push(ClaimedJob {
-                    handle: JobHandle::new(engine.clone(), claimed, worker.clone(), asked),
-                    last_attempt: permits
-                        .as_mut()
-                        .filter(|_| is_last)
-                        .and_then(|permits| permits.split(1)),
-                    assignment: Assignment {
-                        queue: Arc::clone(&queues[quota.queue]),
-                        slot: self.slots.occupy(quota.queue),
-                        first_renewals: Arc::clone(&first_renewals),
-                        taken: taken.clone(),
-                        configured: configured.clone(),
-                        alone: None,
-                        ahead_until: (position >= quota.count).then(|| self.lookahead.begin_wait()),
-                    },
-                });
-            }
-
-            // Keep the first suspect. If it is claimed, it is the last job of its claim, and waits for `start`.
-            if let Some(job) = reply.risky.filter(|job| job.is_suspect && suspect.is_none()) {
-                let start = CancellationToken::new();
-                if let Some(claimed) = jobs.last_mut().filter(|_| job.is_claimed) {
-                    claimed.assignment.alone = Some(start.clone());
-                    // A suspect that has yet to wait for all permits must not hold one of them. With `UpToSuspect`,
-                    // `isolate` has done that wait already.
-                    claimed
-                        .last_attempt
-                        .take_if(|_| admission != Admission::UpToSuspect);
-                }
-                suspect = Some(Suspect {
-                    queue: quota.queue,
-                    job,
-                    start,
-                });
-            }
-        }
-
-        self.has_new_jobs = !jobs.is_empty();
-        if self.has_new_jobs && self.jobs.send(jobs).is_err() {
-            unreachable!("jobs are received until this sender is dropped")
-        }
-        Ok(suspect)
-    }
-
-    /// The number of jobs to claim ahead. Beside another queue's claim, they could take the slots of its jobs.
-    fn jobs_ahead(&mut self, quotas: &[QueueQuota], admission: Admission) -> usize {
-        let [quota] = quotas else { return 0 };
-        let is_allowed = self.dispatcher.gate.placement == Placement::SingleJobProcesses
-            && !self.dispatcher.queues[quota.queue].may_prefetch()
-            && admission != Admission::UpToSuspect
-            && !self.planner.is_queue_starving();
-        if is_allowed {
-            self.lookahead.plan(self.slots.slowest())
-        } else {
-            0
-        }
-    }
-
-    /// Records claims that have failed but may have committed, so that `lost_claims` finds and releases their jobs.
-    fn note_unanswered(&self, quotas: &[QueueQuota], admission: Admission, token: i64) {
-        for quota in quotas {
-            self.dispatcher.lost_claims.add(UnansweredClaim {
-                queue: self.dispatcher.queues[quota.queue].name.clone(),
-                token,
-                admits_suspect: admission == Admission::UpToSuspect,
-                failed_at: Instant::now(),
-            });
-        }
-    }
-
-    /// Updates each queue's readiness and history from the jobs that its claim returned.
-    fn note_claims(&mut self, quotas: &[QueueQuota], replies: &[ClaimReply]) {
-        let claims = quotas.iter().zip(replies);
-        let served: Vec<usize> = claims
-            .clone()
-            .filter(|(_, reply)| !reply.jobs.is_empty())
-            .map(|(quota, _)| quota.queue)
-            .collect();
-        self.planner.served(&served);
-
-        for (quota, reply) in claims {
-            let history = &mut self.histories[quota.queue];
-            let readiness = &mut self.planner.queues[quota.queue];
-
-            if let Some(last) = reply.jobs.last() {
-                self.standby.note_job(quota.queue);
-                history.contention.reset();
-                if take(&mut history.lacks_wake) {
-                    self.dispatcher.engine.note_lost_wake();
-                }
-                if let Readiness::Ready(priority) = readiness {
-                    *priority = last.job.priority;
-                }
-            }
-
-            // If the claim has stopped at a last attempt for lack of permits, try the queue again after a pause.
-            // Otherwise, a claim that got fewer jobs than it asked for has probably drained the queue.
-            if let Some(last_attempt) = reply.risky.filter(|job| !job.is_suspect) {
-                *readiness = Readiness::Idle;
-                self.standby.hand_over(quota.queue);
-                self.alarms.set_after(quota.queue, history.contention.pause());
-                self.last_attempts_wait_until
-                    .get_or_insert_with(|| Instant::now() + last_attempt.longest_wait());
-            } else if reply.jobs.len() < quota.count && reply.risky.is_none() {
-                *readiness = Readiness::Drained;
-                history.empty_claim = reply.jobs.is_empty().then_some(quota.min_priority);
             }
         }
     }

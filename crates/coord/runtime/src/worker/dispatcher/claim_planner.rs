@@ -1,9 +1,5 @@
 //! Decides which queues get a dispatcher's free slots (CQ-19).
 //!
-//! A *dispatcher* runs the jobs of several queues, and identifies each queue by its position in its list. A *slot* is
-//! its capacity for one job. One *claim* takes jobs from several queues, each up to its *quota*. A *poll* only reads
-//! whether a queue has ready jobs, and their highest priority.
-//!
 //! The queues with the highest priority share the free slots, and the longest waiting one goes first. A regular claim
 //! for the longest waiting queue keeps the less urgent queues from starving.
 
@@ -49,35 +45,36 @@ impl QueueQuota {
 pub(super) struct ClaimPlanner {
     /// The readiness of each queue, which the claim loop updates.
     pub(super) queues: Vec<Readiness>,
-    /// All queues, beginning with the one that has waited longest.
-    order: Vec<usize>,
+    longest_waiting_first: Vec<usize>,
     /// The claims in a row that have passed over the ready queue that had waited longest.
     overtakes: u32,
     /// A quota may have this many jobs even if that exceeds an equal share, because each further queue in a
     /// claim costs the database a search.
-    batch: usize,
-    /// The limit for `batch`: the engine gains nothing by taking more jobs than this from one queue.
-    max_batch: usize,
+    batch_size: usize,
+    /// The limit for `batch_size`: the engine gains nothing by taking more jobs than this from one queue.
+    max_batch_size: usize,
 }
 
 impl ClaimPlanner {
-    pub(super) fn new(queues: usize, max_batch: usize) -> Self {
+    pub(super) fn new(queues: usize, max_batch_size: usize) -> Self {
         Self {
             queues: vec![Readiness::Woken; queues],
-            order: (0..queues).collect(),
+            longest_waiting_first: (0..queues).collect(),
             overtakes: 0,
-            batch: 0,
-            max_batch,
+            batch_size: 0,
+            max_batch_size,
         }
     }
 
     /// The queues that may have jobs, longest waiting first, with their highest possible priorities.
     pub(super) fn candidates(&self) -> impl Iterator<Item = (usize, i64)> + Clone {
-        self.order.iter().filter_map(|&queue| match self.queues[queue] {
-            Readiness::Idle => None,
-            Readiness::Ready(priority) => Some((queue, priority)),
-            Readiness::Woken | Readiness::Drained => Some((queue, i64::MAX)),
-        })
+        self.longest_waiting_first
+            .iter()
+            .filter_map(|&queue| match self.queues[queue] {
+                Readiness::Idle => None,
+                Readiness::Ready(priority) => Some((queue, priority)),
+                Readiness::Woken | Readiness::Drained => Some((queue, i64::MAX)),
+            })
     }
 
     /// The queues to poll before the next claim. A woken queue that is the only candidate needs no poll, which saves a
@@ -138,7 +135,7 @@ impl ClaimPlanner {
             // An equal share among the remaining urgent queues, raised to the batch size, within the free slots.
             let count = free
                 .div_ceil(rivals - quotas.len())
-                .max(self.batch.min(self.max_batch))
+                .max(self.batch_size.min(self.max_batch_size))
                 .min(free);
             planned += count;
             quotas.push(QueueQuota {
@@ -152,22 +149,22 @@ impl ClaimPlanner {
 
     /// Adapts the batch size after a claim that has replaced finished jobs. A quota that was filled suggests a backlog,
     /// so the batch grows to twice that quota. Otherwise it falls to the number claimed, but at most by half.
-    pub(super) fn resize(&mut self, wanted: usize, claimed: usize) {
-        self.batch = if claimed == wanted {
-            self.batch.max(2 * wanted)
+    pub(super) fn adapt_batch_size(&mut self, wanted: usize, claimed: usize) {
+        self.batch_size = if claimed == wanted {
+            self.batch_size.max(2 * wanted)
         } else {
-            claimed.max(self.batch / 2)
+            claimed.max(self.batch_size / 2)
         };
     }
 
-    /// Resets the batch size when no queue has a job, so that the next claim gives equal shares.
-    pub(super) fn rest(&mut self) {
-        self.batch = 0;
+    /// Call this when no queue has a job, so that the next claim gives equal shares.
+    pub(super) fn reset_batch_size(&mut self) {
+        self.batch_size = 0;
     }
 
     /// Moves the queues from which a claim has got jobs to the back of the order. Call this before their readiness
     /// changes.
-    pub(super) fn served(&mut self, queues: &[usize]) {
+    pub(super) fn note_served(&mut self, queues: &[usize]) {
         let Some((longest_waiting, _)) = self.candidates().next().filter(|_| !queues.is_empty()) else {
             return;
         };
@@ -178,8 +175,8 @@ impl ClaimPlanner {
             self.overtakes + 1
         };
 
-        self.order.retain(|queue| !queues.contains(queue));
-        self.order.extend(queues);
+        self.longest_waiting_first.retain(|queue| !queues.contains(queue));
+        self.longest_waiting_first.extend(queues);
     }
 }
 
@@ -205,12 +202,12 @@ mod tests {
     fn cq_19_idle_slots_are_divided_and_quotas_grow_with_backlogs() {
         let mut planner = ready(&[5, 0, 5, 5]);
         assert_eq!(shares(&planner.plan(|_| 7)), [(0, 3, 5), (2, 2, 5), (3, 2, 5)]);
-        planner.resize(3, 3);
+        planner.adapt_batch_size(3, 3);
         assert_eq!(shares(&planner.plan(|_| 7)), [(0, 6, 5), (2, 1, 5)]);
         assert_eq!(shares(&planner.plan(|_| 1)), [(0, 1, 5)]);
-        planner.resize(6, 4);
+        planner.adapt_batch_size(6, 4);
         assert_eq!(shares(&planner.plan(|_| 7)), [(0, 4, 5), (2, 3, 5)]);
-        planner.rest();
+        planner.reset_batch_size();
         assert_eq!(planner.plan(|_| 7).len(), 3);
         assert_eq!(shares(&ready(&[0, 9, 3]).plan(|_| 7)), [(1, 7, 4)]);
         assert_eq!(shares(&ready(&[0, i64::MAX, 3]).plan(|_| 7)), [(1, 7, 3)]);
@@ -221,7 +218,7 @@ mod tests {
         let mut planner = ready(&[0, 0]);
         let free_slots = |queue| [0, 50][queue];
         assert_eq!(planner.plan(free_slots), []);
-        planner.served(&[0]);
+        planner.note_served(&[0]);
         assert_eq!(shares(&planner.plan(free_slots)), [(1, 25, 0)]);
     }
 

@@ -1,12 +1,9 @@
 //! Gives back the jobs of a claim whose answer was lost (CQ-03).
 //!
-//! A worker *claims* jobs with a call to the store, whose *answer* lists them. The worker then holds each job until its
-//! *visibility timeout* passes. The type `Claim` identifies the hold on one job.
-//!
-//! If the call fails with an unknown outcome, it may have committed. Its jobs would then wait for their timeout and
-//! lose an attempt, although nobody runs them. Each call stores a random *token* with its jobs, so the worker can find
-//! exactly those jobs. It *releases* them: they are pending again, and the attempt does not count. Unlike running them,
-//! this needs no free capacity, and also works while the worker stops.
+//! If a call that claims jobs fails with an unknown outcome, it may have committed. Its jobs would then wait for their
+//! visibility timeout and lose an attempt, although nobody runs them. Each call stores a random token with its jobs, so
+//! the worker can find exactly those jobs, and release them. Unlike running them, this needs no free slots, and also
+//! works while the worker stops.
 //!
 //! An empty search is not final, because the call may still be on its way to the database. So `watch` repeats the
 //! search for up to `LATE_COMMIT_WINDOW`.
@@ -31,16 +28,15 @@ use crate::{Claim, ClaimEnd, Crash, Engine, LocalName, Name, Result};
 const LATE_COMMIT_WINDOW: Duration = Duration::from_mins(5);
 
 /// The time after which a call is overdue, and the time between two renewals of its claims.
-const OVERDUE: Duration = Duration::from_secs(1);
+const OVERDUE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A claim from one queue that has failed with an unknown outcome.
 #[derive(Clone, PartialEq)]
 pub(super) struct UnansweredClaim {
     pub(super) queue: Name,
-    /// The random number that the call stores with each job that it claims.
     pub(super) token: i64,
-    /// True if the call was allowed to take a *suspect*: a job that may have crashed a worker, and must run alone. The
-    /// release then stores `Crash::Worker` with the call's jobs, so that a suspect stays one (CJ-21).
+    /// True if the call was allowed to take a suspect. The release then stores `Crash::Worker` with the call's jobs, so
+    /// that a suspect stays one (CJ-21).
     pub(super) admits_suspect: bool,
     pub(super) failed_at: Instant,
 }
@@ -50,8 +46,7 @@ pub(super) struct LostClaims {
     engine: Arc<dyn Engine>,
     worker: LocalName,
     unanswered: Mutex<Vec<UnansweredClaim>>,
-    /// Signals a new entry in `unanswered`.
-    added: Notify,
+    has_new_entry: Notify,
 }
 
 impl LostClaims {
@@ -60,19 +55,19 @@ impl LostClaims {
             engine,
             worker,
             unanswered: Mutex::default(),
-            added: Notify::new(),
+            has_new_entry: Notify::new(),
         }
     }
 
     pub(super) fn add(&self, claim: UnansweredClaim) {
         self.unanswered().push(claim);
-        self.added.notify_one();
+        self.has_new_entry.notify_one();
     }
 
     /// Searches for the jobs of unanswered claims and releases them, with growing pauses. It never resolves.
     pub(super) async fn watch(&self) {
         loop {
-            self.added.notified().await;
+            self.has_new_entry.notified().await;
 
             let mut backoff = Backoff::default();
             while !self.unanswered().is_empty() {
@@ -82,7 +77,7 @@ impl LostClaims {
                 // A new entry ends the pause and resets the backoff, because the pause may have grown longer than the
                 // visibility timeout of the new claim.
                 let pause = sleep(backoff.pause());
-                if let Either::Left(_) = select(pin!(self.added.notified()), pin!(pause)).await {
+                if let Either::Left(_) = select(pin!(self.has_new_entry.notified()), pin!(pause)).await {
                     backoff.reset();
                 }
             }
@@ -93,7 +88,7 @@ impl LostClaims {
     /// when the call returns. It never resolves.
     pub(super) async fn renew_while_overdue(&self, queues: impl Iterator<Item = &Name> + Clone, token: i64) {
         loop {
-            sleep(OVERDUE).await;
+            sleep(OVERDUE_INTERVAL).await;
             for queue in queues.clone() {
                 // An error is ignored, because the overdue call itself fails if the database does.
                 let _repeated = self.renew(queue, token).await;
@@ -107,7 +102,6 @@ impl LostClaims {
             .engine
             .find_claims(queue.clone(), self.worker.clone(), token)
             .await?;
-        // `find_claims` returns each job's id and stored crash. A renewal needs only the id.
         let renew = async |(id, _)| {
             let Some(job) = self.engine.get_job(queue.clone(), id).await? else {
                 return Ok(false);

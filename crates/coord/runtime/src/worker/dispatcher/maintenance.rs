@@ -1,16 +1,9 @@
-//! The background work of a worker's dispatcher, which is the part that claims and runs jobs (CQ-17).
+//! The background work of a dispatcher (CQ-17).
 //!
 //! - It keeps its copy of the queues' settings current, and tells running jobs when they may have been cancelled.
 //! - It *prunes*: it deletes done jobs, dead jobs and journal entries that are past their queue's *retention*.
 //! - It shortens the claims that seem to have begun in the future, because the clock was set back (CX-14).
 //! - It stores each queue's *activity*: the counts and waiting times that the dashboard's charts show.
-//!
-//! A *wake* is a hint from the store that something has changed. It may be lost. A *claim*, or *lease*, is a worker's
-//! exclusive right to run a job for a limited time. A queue's *journal* is a stream that records each change of its
-//! jobs' states. The *engine* is the store's database backend.
-//!
-//! Each queue counts in `unread_changes` the wakes since its settings were read. The worker's copy of the settings may
-//! be stale unless that count is 0.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,8 +30,7 @@ const QUEUES_PER_PRUNING: usize = 25;
 /// How often even a queue without a retention is pruned, to delete its expired idempotency keys (CJ-33).
 const KEY_SWEEP_INTERVAL: Duration = Duration::from_mins(5);
 
-/// The pause after a failure.
-const PAUSE: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 /// How often the settings are read without a wake, in case one was lost.
 const SETTINGS_INTERVAL: Duration = Duration::from_mins(5);
@@ -46,20 +38,18 @@ const SETTINGS_INTERVAL: Duration = Duration::from_mins(5);
 /// The time for which activity is collected before it is stored.
 const ACTIVITY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The time for which a worker that stops waits for its last write of activity.
-const LAST_WRITE: Duration = Duration::from_secs(1);
+const LAST_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The maintenance that is due. Each `Notify` wakes the loop that does that work.
 #[derive(Default)]
 pub(super) struct Maintenance {
     settings_are_stale: Notify,
-    /// The queues to prune at once, whether or not they have a retention.
+    /// These are pruned at once, whether or not they have a retention.
     to_prune: Mutex<BTreeSet<Name>>,
     has_queues_to_prune: Notify,
     /// The queues whose next job is far in the future, possibly because the clock was set back.
-    distant: Mutex<BTreeSet<Name>>,
-    has_distant: Notify,
-    /// The activity that is not stored yet.
+    to_check_clock: Mutex<BTreeSet<Name>>,
+    has_clocks_to_check: Notify,
     activity: Mutex<BTreeMap<Name, Activity>>,
     has_activity: Notify,
 }
@@ -82,10 +72,10 @@ impl Maintenance {
         self.has_queues_to_prune.notify_one();
     }
 
-    /// Asks `cut_leases` to check whether the queue's long wait is only due to a clock that was set back (CX-14).
+    /// Asks for a check whether the queue's long wait is only due to a clock that was set back (CX-14).
     pub(super) fn check_clock(&self, queue: Name) {
-        lock(&self.distant).insert(queue);
-        self.has_distant.notify_one();
+        lock(&self.to_check_clock).insert(queue);
+        self.has_clocks_to_check.notify_one();
     }
 }
 
@@ -108,10 +98,10 @@ pub(super) async fn run(dispatcher: &Dispatcher) {
     };
 
     join5(
-        watch_taken(dispatcher),
+        watch_cancellations(dispatcher),
         follow_settings(dispatcher),
         join(prune(dispatcher), sweeping_keys),
-        cut_leases(dispatcher),
+        shorten_future_claims(dispatcher),
         reporting,
     )
     .await;
@@ -119,7 +109,7 @@ pub(super) async fn run(dispatcher: &Dispatcher) {
 
 /// Stores the last activity of a worker that stops.
 pub(super) async fn finish(dispatcher: &Dispatcher) {
-    select(pin!(store_activity(dispatcher)), pin!(sleep(LAST_WRITE))).await;
+    select(pin!(store_activity(dispatcher)), pin!(sleep(LAST_WRITE_TIMEOUT))).await;
 }
 
 /// Reads the settings of all queues at once.
@@ -140,8 +130,8 @@ pub(super) async fn read_settings(
     for (queue, changes) in queues.iter().zip(changes) {
         let read = controls.of_queue(queue.name.as_str());
         let prefetch = queue.prefetch();
-        // `set_settings` returns `true` if the settings have changed.
-        if queue.set_settings(read) {
+        let has_changed = queue.set_settings(read);
+        if has_changed {
             maintenance.request_pruning([queue.name.clone()]);
         }
 
@@ -159,7 +149,7 @@ pub(super) async fn read_settings(
 /// cancellation. It passes the wake on to the queue's running jobs, which then check their claims (CJ-14).
 ///
 /// A change of the queue's settings wakes the same channel, so each wake also marks the settings as stale.
-async fn watch_taken(
+async fn watch_cancellations(
     Dispatcher {
         engine,
         queues,
@@ -181,10 +171,9 @@ async fn watch_taken(
         }
     };
 
-    // `wakes` yields the index of the queue whose channel was woken.
     let mark_stale = |queue: usize| {
         queues[queue].unread_changes.fetch_add(1, SeqCst);
-        queues[queue].taken.notify();
+        queues[queue].maybe_cancelled.notify();
         maintenance.settings_are_stale.notify_one();
     };
 
@@ -197,7 +186,7 @@ async fn watch_taken(
 
 /// Reads the settings again whenever they are marked as stale, and periodically.
 async fn follow_settings(dispatcher: &Dispatcher) {
-    let mut pause = PAUSE;
+    let mut pause = RETRY_PAUSE;
     loop {
         select(
             pin!(dispatcher.maintenance.settings_are_stale.notified()),
@@ -206,7 +195,7 @@ async fn follow_settings(dispatcher: &Dispatcher) {
         .await;
         pause = read_settings(dispatcher)
             .await
-            .map_or(PAUSE, |()| SETTINGS_INTERVAL);
+            .map_or(RETRY_PAUSE, |()| SETTINGS_INTERVAL);
     }
 }
 
@@ -235,7 +224,7 @@ async fn prune(
             Ok(Some(next)) if has_retention => engine.sleep_until(next),
             Err(error) if error.is_transient() && has_retention => {
                 tracing::warn!(error = error.report(), "could not delete old jobs; retrying");
-                Box::pin(sleep(PAUSE))
+                Box::pin(sleep(RETRY_PAUSE))
             }
             _ => Box::pin(pending()),
         };
@@ -262,14 +251,14 @@ async fn prune_queues(engine: &dyn Engine, mut due: Vec<Name>) -> Result<Option<
 
 /// In the queues that `check_clock` has named, shortens each claim that began in the future, so that it lasts only its
 /// own length from now (CX-14).
-async fn cut_leases(
+async fn shorten_future_claims(
     Dispatcher {
         engine, maintenance, ..
     }: &Dispatcher,
 ) {
     loop {
-        maintenance.has_distant.notified().await;
-        let queues = take(&mut *lock(&maintenance.distant));
+        maintenance.has_clocks_to_check.notified().await;
+        let queues = take(&mut *lock(&maintenance.to_check_clock));
         for queue in queues {
             if let Err(error) = engine.cut_leases(queue).await {
                 tracing::debug!(

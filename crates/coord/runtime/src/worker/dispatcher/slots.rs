@@ -1,15 +1,10 @@
 //! Counts a dispatcher's claimed jobs, and lets a finished job hand its slot to the next one (CQ-18, CQ-20).
 //!
-//! A *dispatcher* runs the jobs that its *claim loop* takes from the store. A *slot* is its capacity for one claimed
-//! job, and its *executors*, the processes that run handlers, determine how many there are. The claim loop owns
-//! `Slots`, and each claimed job owns a `Slot`.
+//! The claim loop owns [`Slots`], and each claimed job owns a [`Slot`]. The executors determine how many there are.
 //!
-//! A finished job must be *acknowledged* in the store. To save a commit, the job sends its acknowledgement to the claim
-//! loop, which commits it together with the next claim. That combined call is the *exchange*. If the loop has nothing
-//! to claim, it *declines* the acknowledgement, and the job writes it itself.
-//!
-//! To *claim* jobs is to reserve them for this worker, several in one call to the store. Each job gets a `Claim`, which
-//! identifies its reservation. The acknowledgement counts only if that reservation is still valid.
+//! To save a commit, a finished job sends its acknowledgement to the claim loop, which commits it together with the
+//! next claim, in one *exchange*. If the loop has nothing to claim, it *declines* the acknowledgement, and the job
+//! writes it itself.
 
 use std::{
     future::poll_fn,
@@ -38,19 +33,17 @@ const MAX_GATHERING: Duration = Duration::from_millis(5);
 
 /// The jobs of one claim.
 struct ClaimBatch {
-    /// When the claim returned.
-    began: Instant,
-    /// The time that the claim has taken.
-    cost: Duration,
+    claimed_at: Instant,
+    claim_duration: Duration,
     /// The number of its jobs that have not sent an acknowledgement.
     unfinished: usize,
 }
 
 impl ClaimBatch {
-    fn new(cost: Duration) -> Self {
+    fn new(claim_duration: Duration) -> Self {
         Self {
-            began: Instant::now(),
-            cost,
+            claimed_at: Instant::now(),
+            claim_duration,
             unfinished: 0,
         }
     }
@@ -61,14 +54,13 @@ pub(super) struct Slots {
     pub(super) executors: Arc<Executors>,
     sender: mpsc::UnboundedSender<SlotMessage>,
     messages: mpsc::UnboundedReceiver<SlotMessage>,
-    /// The number of occupied slots. It includes those of the finished jobs in `acks`.
-    held: usize,
+    /// This includes the slots of the finished jobs in `acks`.
+    occupied: usize,
     /// The capacity of the executors, as of their last message.
     capacity: usize,
     /// The acknowledgements for the next exchange.
     acks: Vec<PendingAck>,
-    /// The jobs of the most recent claim.
-    latest: ClaimBatch,
+    latest_batch: ClaimBatch,
 }
 
 impl Default for Slots {
@@ -78,26 +70,26 @@ impl Default for Slots {
             executors: Executors::new(sender.clone()),
             sender,
             messages,
-            held: 0,
+            occupied: 0,
             capacity: 0,
             acks: Vec::new(),
-            latest: ClaimBatch::new(Duration::ZERO),
+            latest_batch: ClaimBatch::new(Duration::ZERO),
         }
     }
 }
 
 impl Slots {
-    /// Starts a new batch after a claim that has taken the time `cost`. Call `occupy` for each of its jobs next.
-    pub(super) fn begin_batch(&mut self, cost: Duration) {
-        self.latest = ClaimBatch::new(cost);
+    /// Call `occupy` for each of the claim's jobs next.
+    pub(super) fn begin_batch(&mut self, claim_duration: Duration) {
+        self.latest_batch = ClaimBatch::new(claim_duration);
     }
 
-    /// Returns the slot for a job of the latest batch. `position` identifies the job's queue.
-    pub(super) fn occupy(&mut self, position: usize) -> Slot {
-        self.held += 1;
-        self.latest.unfinished += 1;
+    /// Returns the slot for a job of the latest batch.
+    pub(super) fn occupy(&mut self, queue_index: usize) -> Slot {
+        self.occupied += 1;
+        self.latest_batch.unfinished += 1;
 
-        Slot::new(position, self.latest.began, self.sender.clone())
+        Slot::new(queue_index, self.latest_batch.claimed_at, self.sender.clone())
     }
 
     /// Waits briefly for the other jobs of the latest batch to finish, so that one exchange acknowledges them all.
@@ -105,17 +97,17 @@ impl Slots {
     /// This pays only if the batch is small, and a finished job has taken less time than the claim. The wait ends once
     /// the batch has run for as long as its claim took, and for `MAX_GATHERING` at most.
     pub(super) async fn gather(&mut self) {
-        let limit = self.latest.cost.min(MAX_GATHERING);
-        let left = limit.saturating_sub(self.latest.began.elapsed());
+        let limit = self.latest_batch.claim_duration.min(MAX_GATHERING);
+        let left = limit.saturating_sub(self.latest_batch.claimed_at.elapsed());
         let are_short = self.acks.iter().any(|ack| ack.duration < limit);
-        if !are_short || left.is_zero() || self.acks.len() + self.latest.unfinished > SMALL_CLAIM {
+        if !are_short || left.is_zero() || self.acks.len() + self.latest_batch.unfinished > SMALL_CLAIM {
             return;
         }
 
         let mut timeout = pin!(sleep(left));
         poll_fn(|cx| {
             while self.receive(cx) {}
-            if self.latest.unfinished == 0 {
+            if self.latest_batch.unfinished == 0 {
                 Poll::Ready(())
             } else {
                 timeout.as_mut().poll(cx)
@@ -144,7 +136,7 @@ impl Slots {
 
     /// The number of claimed jobs that have not finished.
     pub(super) fn running(&self) -> usize {
-        self.held - self.acks.len()
+        self.occupied - self.acks.len()
     }
 
     /// The number of jobs that the next claim may take from a queue. `prefetch` is the number of extra jobs that
@@ -159,7 +151,7 @@ impl Slots {
         let overlaps = self
             .acks
             .last()
-            .is_some_and(|ack| ack.duration > self.latest.cost / 3);
+            .is_some_and(|ack| ack.duration > self.latest_batch.claim_duration / 3);
         if overlaps {
             free.min(most.div_ceil(2).max(SMALL_CLAIM))
         } else {
@@ -167,9 +159,9 @@ impl Slots {
         }
     }
 
-    /// The position of each finished job's queue, and the job's priority.
+    /// The index of each finished job's queue, and the job's priority.
     pub(super) fn finished(&self) -> impl Iterator<Item = (usize, i64)> {
-        self.acks.iter().map(|ack| (ack.position, ack.priority))
+        self.acks.iter().map(|ack| (ack.queue_index, ack.priority))
     }
 
     /// The queue and the `Claim` of each finished job, for the next exchange.
@@ -185,7 +177,7 @@ impl Slots {
     pub(super) fn confirm_acks(&mut self, acked: &[bool]) {
         for (ack, was_valid) in self.acks.drain(..).zip(acked) {
             // If the job no longer waits for the reply, its `Slot` sends `Ended` instead.
-            self.held -= usize::from(ack.reply.send(Ok(*was_valid)).is_ok());
+            self.occupied -= usize::from(ack.reply.send(Ok(*was_valid)).is_ok());
         }
     }
 
@@ -214,12 +206,12 @@ impl Slots {
         for message in messages {
             match message {
                 SlotMessage::Ack(ack) => {
-                    if ack.began == self.latest.began {
-                        self.latest.unfinished = self.latest.unfinished.saturating_sub(1);
+                    if ack.claimed_at == self.latest_batch.claimed_at {
+                        self.latest_batch.unfinished = self.latest_batch.unfinished.saturating_sub(1);
                     }
                     self.acks.push(ack);
                 }
-                SlotMessage::Ended => self.held -= 1,
+                SlotMessage::Ended => self.occupied -= 1,
                 SlotMessage::CapacityChanged => self.capacity = self.executors.capacity(),
             }
         }
@@ -236,11 +228,10 @@ impl Slots {
         .await
     }
 
-    /// Waits until at most `held` slots are occupied.
-    pub(super) async fn drain_to(&mut self, held: usize) {
+    pub(super) async fn drain_to(&mut self, occupied: usize) {
         poll_fn(|cx| {
             self.let_jobs_end(cx);
-            if self.held <= held {
+            if self.occupied <= occupied {
                 Poll::Ready(())
             } else {
                 Poll::Pending

@@ -1,8 +1,6 @@
-//! Decides which of a queue's workers answers a wake: only one, and one with little load (CW-10 to CW-12).
+//! Decides which of a queue's workers reacts to a wake: only one, and one with little load (CW-10 to CW-12).
 //!
-//! A *wake* is a hint that a queue has changed. To *look*, or *answer* the wake, is to poll the queue or to *claim*
-//! (take) a job from it. Wakes can be lost, so each worker also polls at a fixed *safety interval*. A *rival* is
-//! another worker of the queue. A worker is *full* if it can run no further job.
+//! To *look* is to poll the queue or to claim from it. A *rival* is another worker of the queue.
 //!
 //! Every worker of a queue gets each wake, and only one gets the job. A worker that keeps finding nothing
 //! therefore *stands by*: it waits for a short random time before it looks. A worker that has looked, and
@@ -20,9 +18,9 @@
 //! 1. An announcement cancels only the wakes that have arrived before it.
 //! 2. A queue is announced only if nothing in it becomes due within the safety interval. The workers that
 //!    have not looked learn later times from their safety polls.
-//! 3. A job may arrive between a poll and its announcement, which then cancels the job's wake. So the
-//!    announcer is *on duty*: it drops no wake, and repeats one that it cannot answer. If it dies in that
-//!    moment, the wake is lost as in CW-05.
+//! 3. A job may arrive between a poll and its announcement, which then cancels the job's wake. So the announcer is
+//!    *on duty*: it drops no wake, and repeats one that it cannot act on. If it dies in that moment, the wake is lost
+//!    as in CW-05.
 
 use std::{
     future::ready,
@@ -42,7 +40,7 @@ use crate::{BoxFuture, Engine, Name, NextTime, Result, channels};
 const MISSES_BEFORE_STANDBY: u32 = 2;
 
 /// A worker that hears nobody else stops announcing after this many announcements.
-const UNANSWERED_ANNOUNCEMENTS: u32 = 100;
+const MAX_LONE_ANNOUNCEMENTS: u32 = 100;
 
 /// The fixed part of a standby, in round trips to the database. It gives the worker that looks at once the time for its
 /// claim, its poll and its announcement.
@@ -69,7 +67,7 @@ const BUSY_SPREADS: f64 = 2.0;
 const MAX_YIELD: Duration = Duration::from_millis(10);
 
 /// After this many yields in a row without a loss, a worker yields only at one of this many wakes.
-const VAIN_YIELDS: u64 = 8;
+const MAX_UNOPPOSED_YIELDS: u64 = 8;
 
 /// The time after which an announcement counts as delivered, so that the next empty poll ends the duty.
 const DELIVERY_TIME: Duration = Duration::from_millis(250);
@@ -94,7 +92,7 @@ pub(super) enum Deferral {
     Standby,
 }
 
-/// A worker's part in answering the wakes of one queue.
+/// A worker's part in reacting to the wakes of one queue.
 #[derive(Clone, Default)]
 struct QueueRole {
     wake: PendingWake,
@@ -104,7 +102,7 @@ struct QueueRole {
     has_stood_by: bool,
     /// True if the worker has got a job since it last found the queue idle.
     has_claimed: bool,
-    /// True if another worker has announced the queue since this one has last answered a wake.
+    /// True if another worker has announced the queue since this one has last looked after a wake.
     has_rival: bool,
     /// The wakes in a row for which the worker got no job.
     misses: u32,
@@ -121,7 +119,7 @@ impl QueueRole {
     fn hear_announcement(&mut self) {
         self.has_rival = true;
         self.unopposed_wakes = 0;
-        self.announcements_left = UNANSWERED_ANNOUNCEMENTS;
+        self.announcements_left = MAX_LONE_ANNOUNCEMENTS;
         if self.wake == PendingWake::Unannounced {
             self.wake = PendingWake::Announced;
         }
@@ -133,7 +131,7 @@ impl QueueRole {
     /// Notes a poll without a ready job, and returns whether to announce the queue.
     ///
     /// `is_due_soon` says that something in the queue becomes due within the safety interval.
-    fn find_idle(&mut self, is_due_soon: bool, is_busy: bool) -> bool {
+    fn note_empty_poll(&mut self, is_due_soon: bool, is_busy: bool) -> bool {
         let wake = take(&mut self.wake);
         let has_claimed = take(&mut self.has_claimed);
         let has_stood_by = take(&mut self.has_stood_by);
@@ -142,7 +140,7 @@ impl QueueRole {
             self.misses = self.misses.saturating_add(1);
             self.unopposed_wakes = 0;
         }
-        // If the worker had to answer the wake itself after standing by, its rival is full or gone.
+        // If the worker had to look itself after standing by, its rival is full or gone.
         if wake == PendingWake::Unannounced && has_stood_by {
             self.has_rival = false;
         }
@@ -178,12 +176,12 @@ impl QueueRole {
     }
 }
 
-/// A worker's roles for all queues that it serves. Queues are identified by their positions in `queues`.
+/// A worker's roles for all queues that it serves.
 pub(super) struct Standby {
     engine: Arc<dyn Engine>,
     queues: Vec<Name>,
     roles: Vec<QueueRole>,
-    /// Yields the position of each queue that another worker announces.
+    /// Yields the index of each queue that another worker announces.
     announcements: Wakes,
     /// For each kind of deferral, the timer that ends it for all queues. The index is the `Deferral`.
     timers: [Option<BoxFuture<'static, ()>>; 2],
@@ -233,8 +231,8 @@ impl Standby {
         let role = &mut self.roles[queue];
         let is_busy = running >= BUSY_JOBS;
         role.unopposed_wakes += u64::from(is_busy && role.wake == PendingWake::None);
-        let may_have_rival =
-            role.unopposed_wakes < VAIN_YIELDS || role.unopposed_wakes.is_multiple_of(VAIN_YIELDS);
+        let may_have_rival = role.unopposed_wakes < MAX_UNOPPOSED_YIELDS
+            || role.unopposed_wakes.is_multiple_of(MAX_UNOPPOSED_YIELDS);
 
         role.wake = PendingWake::Unannounced;
         role.deferral = if role.has_rival && role.misses >= MISSES_BEFORE_STANDBY {
@@ -295,7 +293,7 @@ impl Standby {
 
         let safety_interval = self.engine.safety_interval().unwrap_or(Duration::MAX);
         let is_due_soon = next.is_some_and(|next| next.wait <= safety_interval);
-        if self.roles[queue].find_idle(is_due_soon, running >= BUSY_JOBS) {
+        if self.roles[queue].note_empty_poll(is_due_soon, running >= BUSY_JOBS) {
             self.engine.wake_others(channels::idle(&self.queues[queue]));
         }
     }

@@ -1,20 +1,10 @@
 //! The end of a run: decides the job's next state, and stores it.
 //!
-//! A *run* is one execution of a job's handler, under a *claim*: the worker's expiring, exclusive right to the job. The
-//! handler's result becomes a `Verdict`. Storing the verdict ends the claim. If the claim is no longer valid, nothing
-//! is stored, and the outcome is `RunOutcome::Lost`.
+//! The handler's result becomes a [`Verdict`]. Storing the verdict ends the claim. If the claim is no longer valid,
+//! nothing is stored, and the outcome is [`RunOutcome::Lost`].
 //!
 //! A *crash* is the death of the process in which a handler ran. Any job in that process may have caused it, so the
-//! crash is stored with the job, and a worker can later *isolate* the job: run it alone, so that another crash is known
-//! to be its own (CJ-21). `Attempt::previous_crash` is the crash because of which this run is isolated.
-//!
-//! An *attempt* is a run that counts against the job's `max_attempts`. A job is *dead* once it has failed permanently. A
-//! *step* is a named piece of a handler's work, whose value is saved so that later runs do not repeat it. An operator
-//! can *redrive* a dead job, which makes it pending again. A redrive *from* a step also forgets that step and the later
-//! ones, so that they run again.
-//!
-//! A worker's *dispatcher* runs many jobs, each in a *slot*, and its `Placement` says in which processes they run. The
-//! *grace period* is the time that a stopping worker gives its running handlers.
+//! crash is stored with the job, and a later run can be [isolated](crate::worker::isolation) (CJ-21).
 
 use std::{any::Any, pin::pin, sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -25,15 +15,15 @@ use super::RunContext;
 use crate::{
     ClaimEnd, JobState, Name, Outcome, Result, StepAction, StepCall, StepReply, backoff, last_error,
     worker::{
-        attempt::{Attempt, Interruption},
+        attempt::{Attempt, interruption::Interruption},
         error::{FailureAction, FailureCause, JobError, JobFailure},
         report::RunOutcome,
         start::Placement,
     },
-    workflows::retries::note_end_of_run,
+    workflows::retries::crashes::{ProcessOutcome, note_end_of_run},
 };
 
-/// How long `VerdictWriter::prepare` may continue after the grace period of a stopping worker has expired.
+/// How long `VerdictWriter::end_isolation` may continue after the grace period of a stopping worker has expired.
 const LAST_WRITES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The next state that a run asks for.
@@ -52,7 +42,7 @@ impl Verdict {
     /// The verdict of a handler that has returned or panicked.
     pub(super) fn of(done: Result<Result<(), JobError>, Box<dyn Any + Send>>, job: &Attempt) -> Self {
         match done {
-            Ok(Ok(())) if job.in_transaction.load(Relaxed) => Self::InTransaction,
+            Ok(Ok(())) if job.is_acked_in_transaction.load(Relaxed) => Self::InTransaction,
             Ok(Ok(())) => Self::Ack,
             Ok(Err(error)) => Self::NotDone(error, FailureCause::Error),
             Err(panic) => {
@@ -80,7 +70,7 @@ impl Verdict {
     }
 
     /// Stores the verdict, and notes a stored failure for the run's report.
-    pub(super) async fn conclude(self, job: &Attempt, context: RunContext<'_>) -> Result<RunOutcome> {
+    pub(super) async fn store(self, job: &Attempt, context: RunContext<'_>) -> Result<RunOutcome> {
         let writer = VerdictWriter { job, context };
         match self {
             Self::Ack => writer.ack().await,
@@ -112,27 +102,25 @@ impl VerdictWriter<'_> {
         let handle = &self.job.handle;
         let assignment = self.context.assignment();
         let ack = || async move {
-            // A job that a dispatcher has assigned to a slot is acknowledged through that slot.
             let was_valid = match assignment {
                 Some(assignment) => assignment.slot.ack(handle).await?,
                 None => handle.ack().await?,
             };
             Ok(was_valid.then_some(RunOutcome::Acked))
         };
-        self.store(RunOutcome::Acked, ack).await
+        self.write_with_retries(RunOutcome::Acked, ack).await
     }
 
     /// Suspends the job. If the store refuses that, the run counts as lost.
     async fn sleep(&self, call: &StepCall) -> Result<RunOutcome> {
-        // `false` means that the run has not crashed.
-        self.prepare(false).await;
+        self.end_isolation(ProcessOutcome::Survived).await;
 
         let engine = &self.job.handle.engine;
         let sleep = || async move {
             let reply = engine.step(call.clone()).await?;
             Ok((reply != StepReply::Refused).then_some(RunOutcome::Snoozed))
         };
-        self.store(RunOutcome::Snoozed, sleep).await
+        self.write_with_retries(RunOutcome::Snoozed, sleep).await
     }
 
     /// Stores the end of a run that has not completed its job.
@@ -142,11 +130,14 @@ impl VerdictWriter<'_> {
     async fn end_claim(&self, error: JobError, cause: FailureCause) -> Result<RunOutcome> {
         let job = self.job;
         let action = error.action;
-        self.prepare(action == FailureAction::Crash).await;
+        let process = match action {
+            FailureAction::Crash => ProcessOutcome::Crashed,
+            _ => ProcessOutcome::Survived,
+        };
+        self.end_isolation(process).await;
 
-        // `job.attempts` is the count at the time of the claim. With the option `attempts_per_step`, each step gets the
-        // full number of attempts, so saving a step resets the stored count (CP-11). The back-off and the job's death
-        // depend on the count, so a failure asks for the current one.
+        // A saved step may have reset the stored count (CP-11). The back-off and the job's death depend on the count,
+        // so a failure asks for the current one.
         let attempt = match action {
             FailureAction::Retry(_) | FailureAction::Crash | FailureAction::Fail => {
                 job.counted_attempts().await
@@ -161,8 +152,6 @@ impl VerdictWriter<'_> {
             delay: delay.unwrap_or_else(usual_delay),
         };
 
-        // `end` is the change to store. `crash` is the crash to store with it, as its *extent*: the death of one
-        // process or of the whole worker. `Decline` offers the job again after a delay, without counting the attempt.
         let is_spared = action == FailureAction::Crash && self.spares_last_attempt(attempt).await?;
         let (end, crash) = match action {
             FailureAction::Retry(delay) => (retry(delay), None),
@@ -177,8 +166,6 @@ impl VerdictWriter<'_> {
             FailureAction::Fail => (ClaimEnd::Fail(error.text.clone()), None),
             FailureAction::Snooze(delay) => (ClaimEnd::Snooze(delay.max(1)), None),
             // The remaining actions store the job's previous crash again, so that its next run is isolated too.
-            // `Replay` comes from a handler with steps that must start over from its saved steps in order to continue.
-            // Like `Release`, it makes the job pending at once, without counting the attempt.
             FailureAction::Release | FailureAction::Replay => {
                 (ClaimEnd::Release, job.previous_crash.get().copied())
             }
@@ -219,7 +206,7 @@ impl VerdictWriter<'_> {
                 other => other,
             }))
         };
-        let outcome = self.store(outcome, write).await?;
+        let outcome = self.write_with_retries(outcome, write).await?;
 
         if matches!(outcome, RunOutcome::Retried { .. } | RunOutcome::Failed { .. }) {
             let failure = JobFailure {
@@ -228,7 +215,6 @@ impl VerdictWriter<'_> {
                 attempt,
                 is_dead: matches!(outcome, RunOutcome::Failed { .. }),
             };
-            // `facts` holds what the worker reports to its metrics and error hooks after the run.
             job.facts.failure.get_or_init(|| failure);
         }
         Ok(outcome)
@@ -254,15 +240,15 @@ impl VerdictWriter<'_> {
     ///
     /// 1. While a job waits to run alone, its stored count of attempts is lowered by one, so that another job's crash
     ///    cannot use up its last attempt. If the run has ended during that wait, the count is restored.
-    /// 2. Each step that has begun in isolation and not finished gets a note of whether the run `has_crashed`. A later
-    ///    run can then fail a step that has crashed its process, instead of repeating it (CP-16).
+    /// 2. Each step that has begun in isolation and not finished gets a note of how the run has ended. A later run can
+    ///    then fail a step that has crashed its process, instead of repeating it (CP-16).
     ///
     /// A stopping worker abandons both writes after `LAST_WRITES_TIMEOUT`, once its grace period has expired.
-    async fn prepare(&self, has_crashed: bool) {
+    async fn end_isolation(&self, process: ProcessOutcome) {
         let writing = async {
             // If this fails, the count stays too low, which only gives the job one more attempt.
-            let _not_counted = self.job.count_deferred_attempt().await;
-            note_end_of_run(self.job, has_crashed).await;
+            let _not_counted = self.job.recount_attempt().await;
+            note_end_of_run(self.job, process).await;
         };
         let time_is_over = async {
             self.context.grace_expired.cancelled().await;
@@ -271,9 +257,8 @@ impl VerdictWriter<'_> {
         select(pin!(writing), pin!(time_is_over)).await;
     }
 
-    /// Marks the step whose value the job could not decode. The mark lets an operator replace that value with a signal,
-    /// a value that is sent to the job from outside (CP-10). If the mark cannot be written, the remaining repair is a
-    /// redrive from that step.
+    /// Marks the step whose value the job could not decode. The mark lets an operator replace that value with a signal
+    /// (CP-10). If the mark cannot be written, the remaining repair is a redrive from that step.
     async fn mark_unreadable(&self, step: &Name) {
         let handle = &self.job.handle;
         let mark = self
@@ -291,7 +276,7 @@ impl VerdictWriter<'_> {
     /// Runs `write`, which returns the stored outcome, or `None` if the claim was not valid.
     ///
     /// A transient error is retried until the claim has certainly expired, or the worker's grace period is over.
-    async fn store<F>(&self, expected: RunOutcome, write: impl Fn() -> F) -> Result<RunOutcome>
+    async fn write_with_retries<F>(&self, expected: RunOutcome, write: impl Fn() -> F) -> Result<RunOutcome>
     where
         F: Future<Output = Result<Option<RunOutcome>>>,
     {

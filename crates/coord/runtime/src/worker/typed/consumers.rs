@@ -1,9 +1,7 @@
 //! The consumers of a [`Worker`]: their handlers run as tokio tasks (CS-13).
 //!
-//! A *consumer* is a named reader of a stream of events. It *saves* a batch by storing the offset of the batch's last
-//! event, and later resumes after that offset. Each consumer has a lock in the store, so that only one worker runs it
-//! at a time. The module `worker::consumer` takes the lock, reads the batches and retries them. This module registers
-//! the handlers, and runs one batch with a timeout.
+//! A [`Consumer`] takes the lock, reads the batches and retries them. This module registers the handlers, and runs one
+//! batch with a timeout.
 
 use std::{fmt, ops::Deref, pin::pin, sync::Arc};
 
@@ -112,7 +110,6 @@ impl<S: Send + Sync + 'static> Worker<S> {
             .iter()
             .any(|other| other.stream == stream && other.name == name)
         {
-            // A builder method cannot fail, so the worker returns this error when it starts.
             self.setup_error = Some(format!(
                 "the consumer {name:?} of the stream {stream:?} has two handlers"
             ));
@@ -138,7 +135,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.hooks
+        self.error_hooks
             .of_consumers
             .push(Arc::new(move |failure| hook(failure).boxed()));
         self

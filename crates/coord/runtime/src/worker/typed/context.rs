@@ -13,8 +13,8 @@ pub(super) struct Shared<S> {
 
 /// The running job, as a handler of a [`Worker`](crate::Worker) gets it. It dereferences to the [`Attempt`].
 ///
-/// Another task can take a clone, for example to report progress. Await steps (the named parts of a job
-/// whose results are saved) only in the handler's own task.
+/// Another task can take a clone, for example to report progress. Await [steps](Attempt::step) only in the handler's
+/// own task.
 pub struct JobContext<S = ()> {
     attempt: Arc<Attempt>,
     shared: Arc<Shared<S>>,

@@ -1,7 +1,4 @@
 //! Logs a worker's failures, and passes them to the app's error hooks (CJ-29, CS-15).
-//!
-//! A worker runs two kinds of handlers that can fail. A job's handler fails in one `Attempt` at that job. A *consumer*
-//! is a handler for the events of a stream, and fails on a batch of them.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -44,7 +41,6 @@ impl FailureReporter {
         })
     }
 
-    /// Returns the callbacks through which the code that runs jobs reports failures to this reporter.
     pub(super) fn observers(self: &Arc<Self>) -> Observers {
         Observers {
             failures: Some(Arc::<Self>::clone(self)),
@@ -94,7 +90,6 @@ impl FailureReporter {
 }
 
 impl FailureObserver for FailureReporter {
-    /// Logs a job's failure, and starts its hooks. The worker calls this once the failure is stored.
     fn on_stored(&self, job: &Attempt, failure: JobFailure) {
         log_failure(job, &failure);
 

@@ -1,9 +1,4 @@
 //! Workflows in Rust: the typed interface to the steps of `workflows/typed_run.rs`.
-//!
-//! A *workflow* is a job whose handler saves the result of each *step* in the store. When the job runs again, the
-//! handler starts from the top and gets the saved results: this is a *replay*. A job that has failed permanently is
-//! *dead*, until an operator *redrives* it, which makes it pending again. A *signal* is a named value that another
-//! program sends to the job.
 
 use std::{fmt, ops::Deref, time::Duration};
 

@@ -1,26 +1,19 @@
 //! What a run does if its code differs from the code that has saved the job's steps (CP-17, CP-18).
 //!
-//! Each run of a workflow (an `Attempt`) starts its handler from the top, and *replays* the steps that earlier runs
-//! have saved. A *call* is the handler's request for one step, and a *branch* is one of the handler's concurrent
-//! futures, as in `select!`. An *order* is a step's position in the job's history, counted from 1. A *note* is a step
-//! that Esker saves for itself. A note with the order 0 has no position in the history.
-//!
-//! The *sequencer* makes concurrent calls continue in the same sequence in every run. It gives a *permit* to one call
-//! at a time, the one with the lowest `Rank` first. `self.sequencer.catch_up` runs a closure on the progress of the
-//! replay, and `self.replay()` locks the run's cache of the saved steps.
+//! A note with the order 0 has no position in the job's history.
 //!
 //! Before a new step begins, the run checks whether it has *missed* a saved step, which unchanged code would have asked
 //! for by now. If so, the first of these cases applies:
 //!
 //! 1. The handler may have dropped the step's branch in a race. The job replays once more, and waits for that branch.
-//! 2. The job has used a *patch*, a named code change, that this code lacks. The job is *handed over*: it goes back to
-//!    its queue, for a worker with newer code.
+//! 2. The job has used a patch that this code lacks. The job is *handed over*: it goes back to its queue, for a worker
+//!    with newer code.
 //! 3. The workflow is *strict*, as it is by default, and the job fails.
 //! 4. The run saves a warning, and continues.
 
 use std::{future::pending, mem::replace, sync::atomic::Ordering::Relaxed, time::Duration};
 
-use super::{lasting, other_use, step_name};
+use super::{permanent_error, step_name, wrong_step_kind};
 use crate::{
     AttemptNote, CHANGE_NOTE, Name, Payload, Step, StepAction, StepReply, encode, missing_patch_note,
     worker::{attempt::Attempt, decline::refusal, error::JobError},
@@ -47,14 +40,12 @@ impl Attempt {
     /// Without it, the job continues with a warning, so turn it off only if all steps are safe to repeat.
     pub fn set_strict_replay(&self, is_strict: bool) {
         let on_change = if is_strict { OnChange::Fail } else { OnChange::Warn };
-        self.sequencer.catch_up(|state| state.on_change = on_change);
+        self.sequencer.with_progress(|state| state.on_change = on_change);
     }
 
     /// Begins the detection of changed code, once the run has read its steps.
     pub(super) fn expect_steps(&self, steps: &[Step]) {
-        self.sequencer.catch_up(|state| {
-            // Only one run of the worker, the probe, waits to learn whether the code lacks a patch. The others reuse
-            // its outcome.
+        self.sequencer.with_progress(|state| {
             state.probe = Probe::new(self.probes(), &self.queue);
             // No race has dropped a branch yet, so unchanged code must ask for every saved result.
             state.unreached.needs_all_results = true;
@@ -88,8 +79,7 @@ impl Attempt {
             self.count_attempts_per_step().await?;
         }
 
-        // A loser is a saved result whose call the handler has dropped in a race. A `Lost` note tells later replays
-        // that they may skip this step.
+        // A `Lost` note tells later replays that they may skip a loser.
         while let Some(loser) = self.take_loser() {
             // The note reuses the loser's order. A new order would look as if the job had made further progress.
             let order = loser.begin_order.unwrap_or(0);
@@ -100,8 +90,7 @@ impl Attempt {
 
     /// Ends the run with an error that the handler never sees. This does not return.
     pub(crate) async fn end_run<T>(&self, call: &Call<'_>, error: JobError) -> T {
-        // Wait until no step's work is running. `Recorded(n)` is the rank of a call that returns the saved result with
-        // the order `n`, so `Recorded(0)` goes before all such calls.
+        // Wait until no step's work is running. The order 0 goes before all saved results.
         call.wait_to_fail(Rank::Recorded(0)).await;
         self.abort(Box::pin(self.conclude(error)).await);
 
@@ -112,11 +101,11 @@ impl Attempt {
     /// Checks a handler that has returned successfully. If it has missed saved steps of a patch that this code lacks,
     /// the job is not complete, and the returned error replays it or hands it over (cases 1 and 2).
     ///
-    /// The check is skipped if the application's own transaction completes the job (`in_transaction`).
+    /// The check is skipped if the application's own transaction completes the job.
     pub(crate) async fn admit_completion(&self) -> Result<(), JobError> {
         if let Some(missed) = self.missed_step()
             && let Some(patch) = &missed.unknown_patch
-            && !self.in_transaction.load(Relaxed)
+            && !self.is_acked_in_transaction.load(Relaxed)
         {
             Box::pin(self.replay_if_dropped(&missed)).await?;
             return Err(Box::pin(self.hand_over(patch)).await);
@@ -126,10 +115,9 @@ impl Attempt {
 
     /// Returns the first saved step that the handler should have asked for by now, but has not.
     pub(crate) fn missed_step(&self) -> Option<MissedStep> {
-        self.sequencer.catch_up(|state| state.missed_step())
+        self.sequencer.with_progress(|state| state.missed_step())
     }
 
-    /// Takes the next saved result whose call a workflow has dropped, as the loser of a race.
     fn take_loser(&self) -> Option<Step> {
         self.replay().take_loser()
     }
@@ -160,17 +148,17 @@ impl Attempt {
             new_step.as_str(),
             missed.name
         );
-        if self.sequencer.catch_up(|state| state.on_change) == OnChange::Fail {
+        if self.sequencer.with_progress(|state| state.on_change) == OnChange::Fail {
             return Err(JobError::fail(format!(
                 "{change}; restore the code or guard the change with `patched`, and redrive the job"
             )));
         }
 
-        // `has_warned` limits this run to one warning. `has_warning` tells the sequencer that the change is known, so
-        // that it spends less time waiting for further missed steps.
+        // Once the sequencer knows of the change, it spends less time waiting for further missed steps.
         let has_warned = replace(&mut self.replay().has_warned, true);
         if !has_warned {
-            self.sequencer.catch_up(|state| state.has_warning = true);
+            self.sequencer
+                .with_progress(|state| state.has_saved_warning = true);
             let warning = format!("{change}; the job continues, and may repeat or skip work");
             self.warn(CHANGE_NOTE, &warning).await?;
         }
@@ -179,11 +167,8 @@ impl Attempt {
 
     /// Returns the error that ends a run early, instead of letting it wait for an unreached patch (CP-22).
     ///
-    /// If a saved patch is unreached, either this code lacks it, or a slow concurrent future has yet to reach it. Only
-    /// waiting can tell, and waiting runs could fill the worker. So only one run, the *probe*, waits. If the probe has
-    /// not reached the patch, the other runs hand their jobs over. Until that is known, their jobs are postponed
-    /// (snoozed) by a second.
-    pub(crate) async fn depart(&self, departure: Departure) -> JobError {
+    /// The run would otherwise wait beside the worker's [`Probe`].
+    pub(crate) async fn error_of_departure(&self, departure: Departure) -> JobError {
         match departure {
             Departure::HandOver(patch) => self.hand_over(&patch).await,
             Departure::AfterProbe => JobError::snooze_for(Duration::from_secs(1)),
@@ -193,7 +178,7 @@ impl Attempt {
     /// Returns the error that leaves the job to a worker whose code has the patch (CP-20).
     async fn hand_over(&self, patch: &str) -> JobError {
         // If this run is the probe, the worker's later runs learn that the code does not reach the step.
-        self.sequencer.catch_up(|state| state.probe.note_miss());
+        self.sequencer.with_progress(|state| state.probe.note_miss());
 
         let warning =
             format!("a worker whose code lacks the patch {patch:?} has left the job to a newer one");
@@ -225,9 +210,8 @@ impl Attempt {
             return Ok(earlier.created_at);
         }
 
-        // With the order 0, the note does not count as progress, and survives a redrive (an operator's retry of the
-        // failed job). `lasting` makes an encoding error fail the job without a retry.
-        let text = encode(warning).map_err(lasting)?;
+        // With the order 0, the note does not count as progress, and survives a redrive.
+        let text = encode(warning).map_err(permanent_error)?;
         Ok(self.save_replay_note(&note, text, 0).await?.created_at)
     }
 
@@ -255,14 +239,13 @@ impl Attempt {
         value: Payload,
         order: i64,
     ) -> Result<Step, JobError> {
-        // The claim proves to the store that this worker still holds the job.
         let mut save = self.step_call(name, StepAction::Save(self.handle.claim.clone(), value.clone()));
         save.order = Some(order);
-        let value = match self.write(save).await? {
+        let value = match self.write_step(save).await? {
             StepReply::Stored(_) => value,
             StepReply::Value(earlier) => earlier,
             // Another kind of step, such as a spawn, has this name.
-            _ => return Err(other_use(name)),
+            _ => return Err(wrong_step_kind(name)),
         };
 
         let mut note = Step::named(name);

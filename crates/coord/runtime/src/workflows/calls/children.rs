@@ -1,22 +1,7 @@
 //! Lets a handler spawn child jobs and wait for them (CP-05, CP-12).
 //!
-//! An `Attempt` is one *run* of a job's handler, which always starts from the top. A *step* is a named record that is
-//! stored with the job, so that a later run does not repeat its work. A spawn is a step that has children. Its value is
-//! the result of the join, which is saved when they have all ended.
-//!
-//! A *call* is one use of a method such as `spawn`. The methods share the helpers of `calls.rs`:
-//!
-//! - `begin_call` registers the call with the run's *sequencer*, which makes concurrent calls continue in the same
-//!   order in every run. A call continues when it gets a *permit*. `Rank::Recorded` asks for the position (*order*)
-//!   that an earlier run has stored, and `Rank::Start` asks to begin new work.
-//! - `find` looks a step up in `self.replay()`, the run's cache of the saved steps.
-//! - `reserve` keeps other calls of this run from using the name. The name is freed again unless `keep` is called.
-//! - `call.run` runs the body of a call. `finish` does too, but holds an error back until the running steps have ended.
-//! - `other_use` is the error for a name that belongs to another kind of step.
-//!
-//! Each write carries the *claim*, the worker's expiring right to the job. `held` fails if the store has refused a
-//! write because the claim was lost. `Effects` is a transaction of the handler. To *redrive* a dead job is to make it
-//! pending again.
+//! A spawn is a step that has children, so a later run does not enqueue them again. Its value is the result of the
+//! join, which is saved when they have all ended.
 
 use std::{
     hash::{DefaultHasher, Hash as _, Hasher as _},
@@ -27,7 +12,9 @@ use std::{
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::{finish, held, lasting, other_use, step_name};
+use super::{
+    permanent_error, run_holding_back_error, step_name, unless_refused, waits::StepDeadline, wrong_step_kind,
+};
 use crate::{
     CheckedJob, Child, Effects, ErrorRecord, Joined, Name, NewJob, Queue, Step, StepAction, StepError,
     StepReply, Transaction,
@@ -89,8 +76,8 @@ impl Attempt {
         let jobs = check_children(queue, jobs)?;
 
         let body = async {
-            match self.find(&call, &name).await? {
-                Some(step) if step.children.is_none() => return Err(other_use(&name)),
+            match self.find_step(&call, &name).await? {
+                Some(step) if step.children.is_none() => return Err(wrong_step_kind(&name)),
                 // An earlier run has spawned the children.
                 Some(step) => {
                     // A step that an earlier release of Esker has saved has no order, and goes first.
@@ -98,7 +85,6 @@ impl Attempt {
                         .await;
                 }
                 None => {
-                    // This ends the run if the new step shows that the code no longer fits the job's saved steps.
                     self.admit_new_step(&call, &name).await?;
                     call.wait_for_permit(Rank::Start).await;
 
@@ -107,7 +93,7 @@ impl Attempt {
                     let mut transaction =
                         Transaction::new(self.retrying(|| self.handle.engine.begin()).await?);
                     if !self.spawn_checked(&mut transaction, &name, queue, jobs).await? {
-                        return Err(other_use(&name));
+                        return Err(wrong_step_kind(&name));
                     }
                     transaction.commit().await?;
 
@@ -122,7 +108,7 @@ impl Attempt {
             reserved.keep();
             Ok(())
         };
-        finish(&call, body).await
+        run_holding_back_error(&call, body).await
     }
 
     /// Like [`spawn`](Self::spawn), inside the handler's transaction. If that is rolled back, the handler may
@@ -150,17 +136,16 @@ impl Attempt {
 
             // A new step locks the job until the handler's transaction ends. This flag makes the run's other writes
             // time out, rather than wait for that lock forever.
-            self.has_saved_in.fetch_or(is_new, Relaxed);
+            self.is_locked_by_save.fetch_or(is_new, Relaxed);
             if !is_new
                 && self
-                    .find(&call, &name)
+                    .find_step(&call, &name)
                     .await?
                     .is_some_and(|step| step.children.is_none())
             {
-                return Err(other_use(&name));
+                return Err(wrong_step_kind(&name));
             }
 
-            // Reserve the name. The hash is passed only if the step existed already.
             self.replay()
                 .reserve_for_children(&name, (!is_new).then(|| hash.finish()))
         };
@@ -184,7 +169,7 @@ impl Attempt {
             // `Adopt` makes the enqueued jobs the children of the step. Only then are their declared keys known.
             let ids = effects.engine().enqueue(queue.name.clone(), jobs).await?;
             let adopt = self.step_call(name, StepAction::Adopt(ids));
-            if let StepReply::Stored(Some(key)) = held(effects.engine().step(adopt).await?)? {
+            if let StepReply::Stored(Some(key)) = unless_refused(effects.engine().step(adopt).await?)? {
                 return Err(JobError::fail(format!(
                     "a child must not have the serial key {key:?} of its parent or another ancestor, because each would wait \
                      for the other; give the child another key, or none"
@@ -252,7 +237,7 @@ impl Attempt {
         let (call, name) = self.begin_call(name)?;
         let body = async {
             let found = self
-                .find(&call, &name)
+                .find_step(&call, &name)
                 .await?
                 .filter(|step| step.children.is_some());
             let mut step = found.ok_or_else(|| {
@@ -273,18 +258,19 @@ impl Attempt {
                 // The timeouts of `join_within` are steps of their own. Those that have not fired start anew.
                 let timeouts = self.replay().open_timeouts(&name);
                 for name in timeouts.iter().chain([&name]) {
-                    self.write(self.step_call(name, StepAction::Reopen(self.handle.claim.clone())))
+                    self.write_step(self.step_call(name, StepAction::Reopen(self.handle.claim.clone())))
                         .await?;
                 }
                 step.value = None;
                 step.answer_order = None;
             }
 
-            // `answer` suspends the job until the children have ended, and returns the counts. `i64::MAX` seconds means
-            // no timeout, and `None` says that the step is not a timer.
-            Ok(self.answer(&call, step, i64::MAX, None).await?.decode()?)
+            Ok(self
+                .await_value(&call, step, StepDeadline::NEVER)
+                .await?
+                .decode()?)
         };
-        finish(&call, body).await
+        run_holding_back_error(&call, body).await
     }
 
     /// Returns the children with this name in the order of their spawn, with their results (CP-12).
@@ -298,13 +284,12 @@ impl Attempt {
     }
 }
 
-/// Applies the queue's options to the jobs, and rejects the keys that could deduplicate a child. Every error is
-/// permanent (`lasting`), because a retry would fail in the same way.
+/// Applies the queue's options to the jobs, and rejects the keys that could deduplicate a child.
 fn check_children(
     queue: &Queue,
     jobs: impl IntoIterator<Item = impl Into<NewJob>>,
 ) -> Result<Vec<CheckedJob>, JobError> {
-    let jobs = CheckedJob::batch(jobs, queue.options()).map_err(lasting)?;
+    let jobs = CheckedJob::batch(jobs, queue.options()).map_err(permanent_error)?;
     if jobs.iter().any(|job| job.keys.unique_key.is_some()) {
         return Err(JobError::fail(
             "a child must not have a unique key, because another job could take its place",

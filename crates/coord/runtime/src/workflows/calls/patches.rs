@@ -1,24 +1,15 @@
 //! Patches, which let a workflow's code change while jobs that began with the old code are unfinished (CP-19 to CP-22).
 //!
-//! Each *run* of a workflow's handler starts from the top, and *replays* the steps that earlier runs have saved. A
-//! step's *order* is its position in the job's history. A saved step is *unreached* until this run asks for it.
-//!
-//! A *patch* is a named change of the code. It *applies* to a job unless the job had already passed that place, which
-//! shows in saved steps that are still unreached there. The decision is saved as a *note*, a step that Esker writes for
-//! itself. A patch takes three deploys, and each may be rolled back:
+//! A patch *applies* to a job unless the job had already passed its place, which shows in saved steps that are still
+//! unreached there. The decision is saved as a note. A patch takes three deploys, and each may be rolled back:
 //!
 //! 1. The code calls `patched`, and has both the old and the new branch of an `if`.
 //! 2. The old branch is removed, and the code calls `retire_patch`.
 //! 3. That call is removed too.
 //!
-//! A worker whose code lacks a patch that a job has used *hands the job over*: it returns the job to its queue for a
-//! worker with newer code. A *dead* job has failed permanently, until an operator *redrives* (retries) it.
-//!
-//! A handler may run several futures concurrently, as with `join!`. Each use of a step or a patch is a `Call`. The
-//! *sequencer* lets these calls continue one at a time, the lowest `Rank` first, so that each replay takes the same
-//! course. `finish` runs the body of a call, and holds back its error until no other step is running.
+//! `changes.rs` hands a job over to another worker if this one's code lacks a patch that the job has used.
 
-use super::{finish, lasting, other_use, step_name};
+use super::{permanent_error, run_holding_back_error, step_name, wrong_step_kind};
 use crate::{
     AttemptNote, MAX_NAME_BYTES, Name, Step, decode_patch, encode, patch_note,
     worker::{attempt::Attempt, error::JobError},
@@ -26,8 +17,8 @@ use crate::{
 };
 
 impl Attempt {
-    /// Returns `false` if the job had passed this point before the call was added to the code, and `true`
-    /// for all other jobs (CP-19). The answer is saved, so each call with this name returns the same.
+    /// Returns `false` if the job had passed this point before the call was added to the code, and `true` for all other
+    /// jobs (CP-19). The decision is saved, so each call with this name returns the same.
     ///
     /// ```no_run
     /// # use esker_coord_runtime::{JobError, WorkflowContext};
@@ -48,7 +39,7 @@ impl Attempt {
             };
             applies(&step, &note)
         };
-        finish(&call, body).await
+        run_holding_back_error(&call, body).await
     }
 
     /// Stands in the place of [`patched`](Self::patched) once the old branch is removed (CP-21). A later deploy can
@@ -89,7 +80,7 @@ impl Attempt {
             }
             Ok(())
         };
-        finish(&call, body).await
+        run_holding_back_error(&call, body).await
     }
 
     /// Validates a patch's name, and registers a call with the sequencer. Returns the call, and the name of the patch's
@@ -108,7 +99,7 @@ impl Attempt {
 
     /// Returns a patch's note. If there is none, this first lets the handler's other futures reach their saved steps.
     async fn find_patch(&self, call: &Call<'_>, note: &Name) -> Result<Option<Step>, JobError> {
-        let is_saved = self.find(call, note).await?.is_some();
+        let is_saved = self.find_step(call, note).await?.is_some();
 
         // `Recorded(0)` lets a saved decision continue before the results of all saved steps. `Rank::Patch` comes after
         // those results, because a new decision depends on which saved steps remain unreached.
@@ -116,7 +107,7 @@ impl Attempt {
         call.wait_for_permit(rank).await;
 
         // A concurrent call may have saved the note in the meantime.
-        self.find(call, note).await
+        self.find_step(call, note).await
     }
 
     /// Decides and saves whether a patch applies. It does if no saved step is left to replay.
@@ -126,20 +117,20 @@ impl Attempt {
     async fn decide_patch(&self, note: &Name) -> Result<Step, JobError> {
         let next_saved = self.next_saved_order();
         let order = next_saved.unwrap_or_else(|| self.replay().next_order());
-        let applies = encode(&next_saved.is_none()).map_err(lasting)?;
+        let applies = encode(&next_saved.is_none()).map_err(permanent_error)?;
         self.save_replay_note(note, applies, order).await
     }
 
     /// Returns the order of the first unreached step.
     fn next_saved_order(&self) -> Option<i64> {
-        // `catch_up` only gives access to the progress of the replay.
-        self.sequencer.catch_up(|state| state.unreached.first_order())
+        self.sequencer
+            .with_progress(|state| state.unreached.first_order())
     }
 }
 
 /// Decodes a patch's note, and returns whether the patch applies to the job. Fails if the step is not such a note.
 fn applies(step: &Step, note: &Name) -> Result<bool, JobError> {
-    let (_patch_name, applies) = decode_patch(step).ok_or_else(|| other_use(note))?;
+    let (_patch_name, applies) = decode_patch(step).ok_or_else(|| wrong_step_kind(note))?;
     Ok(applies)
 }
 

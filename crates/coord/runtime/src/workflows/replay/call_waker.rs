@@ -1,9 +1,9 @@
 //! The waker with which the body of a call, such as a step or a sleep of a job's handler, is polled.
 //!
-//! Before the sequencer (`sequencer.rs`) suspends a job, it must know whether the handler awaits *other work*: a future
-//! that is not a call. Each pending future keeps a clone of the handler's waker, so the sequencer counts the clones
-//! that no call holds. But a database thread or a timer may keep a waker after its call has ended, which would look
-//! like other work. So a call gives its body a `CallWaker`, which holds the call's only clone of the handler's waker.
+//! Before a job sleeps, the sequencer must know whether the handler awaits [other work](super::catch_up::OtherWork).
+//! Each pending future keeps a clone of the handler's waker, so the sequencer counts the clones that no call holds. But
+//! a database thread or a timer may keep a waker after its call has ended, which would look like other work. So a call
+//! gives its body a `CallWaker`, which holds the call's only clone of the handler's waker.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},

@@ -1,24 +1,13 @@
 //! Decides how long a replay waits for a slow branch to reach its saved steps (CP-17).
 //!
-//! A *workflow* is a job whose handler saves its progress in *steps*. Each *run* starts the handler from the top, and
-//! *replays* the steps that earlier runs have saved. A saved step that the handler should have asked for, but has not,
-//! is *missed*, which suggests that the code has changed.
+//! A [missed step](MissedStep) suggests that the code has changed.
 //!
 //! Unchanged code can look the same. In `join!(async { timer.await; a.await }, async { b.await; c.await })`, let the
 //! steps `a` and `b` be saved. The handler asks for the new step `c` while the timer still keeps it from asking for
 //! `a`. So `c` is delayed until the handler has asked for `a`. The delay has a limit, because a future such as a
 //! heartbeat loop never ends. When the limit expires, the step still counts as missed.
 //!
-//! - A *branch* is one of the handler's concurrent futures. It is *dropped* if it loses a race, such as a `select!`.
-//! - A *call* is the handler's request for one step, and the value that it gets is an *answer*. A step's *order* is its
-//!   position in the job's history.
-//! - A *result* is a saved step that has been answered or has spawned child jobs. Unchanged code asks for it again,
-//!   unless its branch is dropped.
-//! - The *sequencer* lets the calls continue one at a time, by giving each a *permit*. A call's `Rank` says what it
-//!   wants the permit for, and the lowest rank goes first. The sequencer asks `ReplayProgress::delay` before a permit.
-//! - *Other work* is any future of the handler that is not a call, such as the timer. Without it, no permit is delayed.
-//! - A *patch* is a named change of the code. The handler asks whether it applies, which it does only if the job has
-//!   saved no steps beyond that point. A patch that the job has used is *unknown* until this run asks about it.
+//! The sequencer asks [`ReplayProgress::delay`] before each permit. Without [`OtherWork`], no permit is delayed.
 
 use std::time::Duration;
 
@@ -34,10 +23,10 @@ const SHORT_LIMIT: Duration = Duration::from_secs(1);
 const MEDIUM_LIMIT: Duration = Duration::from_secs(10);
 const LONG_LIMIT: Duration = Duration::from_mins(1);
 
-/// The most answers before an awaited step that are delayed for it. See `WaitReason::Awaited`.
-const HELD_ANSWERS: usize = 10;
+/// The most values before an awaited step that are delayed for it. See `WaitReason::Awaited`.
+const MAX_DELAYED_VALUES: usize = 10;
 
-/// What the sequencer knows about a handler's work outside of its calls.
+/// What the sequencer knows about a handler's *other work*: its futures that are not calls, such as a timer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OtherWork {
     /// The handler awaits only calls.
@@ -51,12 +40,12 @@ pub(super) enum OtherWork {
 /// The reason why a permit waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum WaitReason {
-    /// An earlier replay has missed a step, perhaps because an answer dropped the branch on its way to it. This replay
-    /// *awaits* that step by delaying the answers before it. The nearest answer is the likeliest cause, so each result
+    /// An earlier replay has missed a step, perhaps because a value dropped the branch on its way to it. This replay
+    /// *awaits* that step by delaying the values before it. The nearest value is the likeliest cause, so each result
     /// in between halves the limit.
     Awaited {
-        /// The order of the answer that is delayed.
-        answer_order: i64,
+        /// The order of the value that is delayed.
+        value_order: i64,
         /// The number of results before the awaited step that the handler has yet to ask for.
         results_between: usize,
     },
@@ -73,16 +62,10 @@ enum WaitReason {
 /// The progress of one replay.
 #[derive(Debug, Default)]
 pub(crate) struct ReplayProgress {
-    /// The saved steps that the handler has not asked for yet.
     pub(crate) unreached: Unreached,
-    /// The reaction to changed code.
     pub(crate) on_change: OnChange,
-    /// True if a warning about changed code is already saved with the job.
-    pub(crate) has_warning: bool,
-    /// If the worker's code lacks a patch, all jobs that have used it would wait in vain. So only one of the worker's
-    /// runs, the *probe*, waits to find out. This field coordinates with the other runs.
+    pub(crate) has_saved_warning: bool,
     pub(crate) probe: Probe,
-    /// The time at which the handler times out, if it has a timeout.
     pub(crate) timeout_at: Option<Instant>,
     /// The start of the current wait. Each permit resets it.
     waiting_since: Option<Instant>,
@@ -144,7 +127,7 @@ impl ReplayProgress {
     pub(super) fn note_permit(&mut self, rank: Rank, work: OtherWork) {
         self.waiting_since = None;
 
-        // A saved answer during other work may end a race and drop a branch. From then on, even unchanged code may skip
+        // A saved value during other work may end a race and drop a branch. From then on, even unchanged code may skip
         // results, so the replay stops requiring all of them.
         if work == OtherWork::Seen && matches!(rank, Rank::Recorded(_)) {
             self.unreached.needs_all_results = false;
@@ -153,8 +136,8 @@ impl ReplayProgress {
 
     /// Returns the first saved step that a workflow should have reached by now.
     pub(crate) fn missed_step(&self) -> Option<MissedStep> {
-        // The argument tells whether the workflow is strict.
-        let mut missed = self.unreached.missed_step(self.on_change == OnChange::Fail)?;
+        let is_strict = self.on_change == OnChange::Fail;
+        let mut missed = self.unreached.missed_step(is_strict)?;
         // `may_be_dropped` asks for one more replay, which awaits the step before a change is reported. That is
         // pointless if the report would have no effect.
         missed.may_be_dropped &= !self.is_change_known();
@@ -164,13 +147,12 @@ impl ReplayProgress {
     /// Returns `true` if another report of a change would have no effect: the workflow only warns, and has done so. A
     /// step that is missed after an unknown patch still matters, because the job then needs newer code.
     fn is_change_known(&self) -> bool {
-        self.has_warning && self.on_change == OnChange::Warn && !self.unreached.has_unknown_patch()
+        self.has_saved_warning && self.on_change == OnChange::Warn && !self.unreached.has_unknown_patch()
     }
 
     /// Returns why a permit of this rank should wait, if there is a reason.
     fn reason_to_wait(&self, rank: Rank) -> Option<WaitReason> {
         let unreached = &self.unreached;
-        // `Rank::Recorded(order)` is the rank of a call that returns the saved answer with that order.
         let overtakes = unreached
             .first_result_order()
             .is_some_and(|first| Rank::Recorded(first) < rank);
@@ -179,15 +161,15 @@ impl ReplayProgress {
             Rank::Patch => unreached.first_order().map(|_| WaitReason::Patch),
             Rank::NewStep => self.missed_step().map(|_| WaitReason::NewStep),
             _ if overtakes => Some(WaitReason::Overtaking),
-            // A saved answer waits if an awaited step follows soon. The order 0 is excluded, because it stands for
-            // errors, patches and the steps of earlier releases, which have no numbered answer.
-            Rank::Recorded(answer_order @ 1..) => {
+            // A saved value waits if an awaited step follows soon. The order 0 is excluded, because it stands for
+            // errors, patches and the steps of earlier releases, which have no order of their own.
+            Rank::Recorded(value_order @ 1..) => {
                 let results_between = unreached
-                    .results_before_awaited(answer_order)?
-                    .take(HELD_ANSWERS)
+                    .results_before_awaited(value_order)?
+                    .take(MAX_DELAYED_VALUES)
                     .count();
-                (results_between < HELD_ANSWERS).then_some(WaitReason::Awaited {
-                    answer_order,
+                (results_between < MAX_DELAYED_VALUES).then_some(WaitReason::Awaited {
+                    value_order,
                     results_between,
                 })
             }
@@ -198,7 +180,7 @@ impl ReplayProgress {
     /// Returns the longest wait, or `None` for no wait. The limit is longest where giving up too early would wrongly
     /// report a change.
     fn limit(&self, reason: WaitReason, work: OtherWork) -> Option<Duration> {
-        // The limits for `OtherWork::Possible` and for `OtherWork::Seen`. Work that is only possible gets less time.
+        // Work that is only possible gets less time.
         let (if_possible, if_seen) = match reason {
             WaitReason::Patch => (Some(SHORT_LIMIT), MEDIUM_LIMIT),
             // Once the job has its warning, a wrong report costs nothing, so these waits are short or skipped.

@@ -1,17 +1,13 @@
 //! Keeps a worker's slots from filling up with jobs that its code is too old to continue (CP-22).
 //!
-//! A workflow is a job whose handler saves the result of each *step*. A *run* is one execution of the handler, and
-//! takes one of the worker's limited *slots*. Each run *replays* the steps that earlier runs have saved. A *patch* is a
-//! named change of the handler's code, which a job records when it passes that place.
-//!
 //! Code from before the patch, as after a rollback, never asks for the patch or its steps, so those steps are *missed*.
 //! But a step also looks missed while a slow concurrent branch of the handler is on its way to it. A run can tell the
 //! two cases apart only by waiting, which keeps its slot busy.
 //!
-//! A worker runs the same code for all jobs of a queue, so only one of its runs waits: the *probe*. The other runs
-//! *snooze* meanwhile, which puts their jobs back for a moment. If the probe reaches the step, later runs may wait for
-//! it too. If not, they *hand over* their jobs at once, which returns them to the queue for a worker with newer code.
-//! A probe's outcome only decides whether a run may wait, and never permits it to begin a new step.
+//! A worker runs the same code for all jobs of a queue, so only one of its runs waits: the probe. The other runs snooze
+//! meanwhile. If the probe reaches the step, later runs may wait for it too. If not, they hand their jobs over at once,
+//! to a worker with newer code. A probe's outcome only decides whether a run may wait, and never permits it to begin a
+//! new step.
 
 use std::{
     collections::BTreeMap,

@@ -1,8 +1,7 @@
 //! Decides in which order a handler's concurrent steps continue, and when its job goes to sleep (CP-07).
 //!
-//! A *step* is a named value that is saved with a job. Each *run* of the job starts its handler from the top, and
-//! *replays* the steps that earlier runs have saved. A handler may combine steps with `select!` and `join!`. If `a` won
-//! `select!(a, b)` in the first run, it must win in every replay, even when both values are saved by then.
+//! A handler may combine steps with `select!` and `join!`. If `a` won `select!(a, b)` in the first run, it must win in
+//! every replay, even when both values are saved by then.
 //!
 //! So each request for a step is a [`Call`], which waits for a [permit](Call::wait_for_permit) before it returns a
 //! value or starts work. The [`Driver`] polls the handler until it is *idle*, that is, pending and not woken. Then it
@@ -13,18 +12,8 @@
 //! - A call returns an error, and the job goes to sleep, only when no step's work is running.
 //! - A *stalled* call, which the handler has stopped polling, holds up neither of those.
 //!
-//! Terms:
-//!
-//! - An *answer* is a value that a step returns to the handler. A *result* is a saved step that has been answered, or
-//!   that has spawned child jobs.
-//! - An *order* is a number from a counter of the job. A step saves the order at which it began, and the order at which
-//!   the handler first got its answer. A replay returns the answers by their orders.
-//! - A step's *work* is the closure that computes its value. *Other work* is any future of the handler that is not a
-//!   call, such as a timer. It is *hidden* if the handler runs in another process.
-//! - A *branch* is one of the handler's concurrent futures. It *reaches* a saved step by asking for it.
-//! - A *patch* is a named change of the handler's code. The handler asks whether it applies, which it does only if the
-//!   job has not saved steps beyond that point with the old code.
-//! - A job *sleeps* by dropping its handler. The store makes it ready again when an awaited step has an answer.
+//! A step's *work* is the closure that computes its value. [`OtherWork`] is *hidden* if the handler runs in another
+//! process.
 
 mod driver;
 
@@ -59,7 +48,7 @@ enum CallState {
     Running,
     /// The call wants a permit. `fails` is true if it will return an error, so that it must wait until no work runs.
     Ready { rank: Rank, fails: bool },
-    /// The call waits for the step with this name, which has no answer yet. The job may sleep on it.
+    /// The call waits for the step with this name, which has no value yet. The job may sleep on it.
     Waiting(Name),
 }
 
@@ -84,50 +73,52 @@ impl CallEntry {
     }
 }
 
+/// A call that wants a permit. The least one is next.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ReadyCall {
+    rank: Rank,
+    id: u64,
+    fails: bool,
+}
+
 /// The state that the calls of one run share with its driver.
 #[derive(Debug, Default)]
 struct Calls {
     /// The unfinished calls by id. Ids grow in the order in which the calls were made.
     entries: BTreeMap<u64, CallEntry>,
     last_id: u64,
-    /// The call that is being polled.
-    current: Option<u64>,
-    /// The number of polls of the handler.
-    polls: u64,
+    polled_call: Option<u64>,
+    handler_polls: u64,
     /// The number of changes to `entries`. The driver compares it to learn whether any call has made progress.
     changes: u64,
-    /// The orders of the answers that earlier runs have had, and this one has not.
-    expected: BTreeSet<i64>,
+    /// The orders of the values that earlier runs have had, and this one has not.
+    expected_orders: BTreeSet<i64>,
     /// The order of the last step that earlier runs have begun.
     last_saved_order: Option<i64>,
-    /// The progress of the replay. Its `unreached` has the saved steps that the handler has not asked for yet. If a
-    /// step stays unreached, the code seems to have changed. But its branch may only be slow, so `delay` tells how long
-    /// a permit should wait for that branch.
-    catch_up: ReplayProgress,
+    progress: ReplayProgress,
     /// The waker of the task that runs the handler. The driver sets it after the first call.
     task: Option<Waker>,
 }
 
 impl Calls {
-    /// The calls that want a permit: the rank and id of each, and whether it then fails.
-    fn ready(&self) -> impl Iterator<Item = (Rank, u64, bool)> {
+    fn ready(&self) -> impl Iterator<Item = ReadyCall> {
         self.entries.iter().filter_map(|(id, entry)| match entry.state {
-            CallState::Ready { rank, fails } => Some((rank, *id, fails)),
+            CallState::Ready { rank, fails } => Some(ReadyCall { rank, id: *id, fails }),
             _ => None,
         })
     }
 
-    /// Returns the call that gets the next permit, in the form of `ready`.
+    /// Returns the call that gets the next permit.
     ///
     /// That is the call with the lowest rank, with one exception. If an unreached saved step would come before that
     /// call, a patch goes first, because its branch may reach the step only after the patch is decided.
-    fn next(&self) -> Option<(Rank, u64, bool)> {
+    fn next(&self) -> Option<ReadyCall> {
         let lowest = self.ready().min()?;
-        let unreached = self.catch_up.unreached.first_order();
-        if unreached.is_some_and(|order| Rank::Recorded(order) < lowest.0) {
+        let unreached = self.progress.unreached.first_order();
+        if unreached.is_some_and(|order| Rank::Recorded(order) < lowest.rank) {
             return self
                 .ready()
-                .find(|(rank, ..)| *rank == Rank::Patch)
+                .find(|call| call.rank == Rank::Patch)
                 .or(Some(lowest));
         }
         Some(lowest)
@@ -136,16 +127,16 @@ impl Calls {
     /// Gives a call its permit, by making it busy and waking it. A permit for `Rank::Start` goes to all calls that want
     /// to start, so that their work runs concurrently.
     fn give_permit(&mut self, rank: Rank, id: u64, work: OtherWork) {
-        self.catch_up.note_permit(rank, work);
+        self.progress.note_permit(rank, work);
 
-        // Stop expecting the answers up to this rank, whether or not the handler has asked for them.
+        // Stop expecting the values up to this rank, whether or not the handler has asked for them.
         while !rank.is_decision()
             && self
-                .expected
+                .expected_orders
                 .first()
                 .is_some_and(|first| Rank::Recorded(*first) <= rank)
         {
-            self.expected.pop_first();
+            self.expected_orders.pop_first();
         }
 
         let starts = CallState::Ready {
@@ -165,8 +156,7 @@ impl Calls {
 #[derive(Debug, Default)]
 pub(crate) struct Sequencer {
     calls: Mutex<Calls>,
-    /// True once the handler has made a call.
-    is_used: AtomicBool,
+    has_made_call: AtomicBool,
     /// True if the handler runs in another process, so that its wakers do not show its other work.
     has_hidden_work: AtomicBool,
     /// True while a handler in another process asks that its job not be put to sleep.
@@ -176,13 +166,13 @@ pub(crate) struct Sequencer {
 impl Sequencer {
     /// Registers a new call in the state [`CallState::Busy`].
     pub(crate) fn enter(&self) -> Call<'_> {
-        self.is_used.store(true, SeqCst);
+        self.has_made_call.store(true, SeqCst);
         let mut calls = self.calls();
         calls.last_id += 1;
         calls.changes += 1;
 
         let id = calls.last_id;
-        let parent = calls.current;
+        let parent = calls.polled_call;
         let waker = Arc::<CallWaker>::default();
         calls.entries.insert(
             id,
@@ -204,47 +194,46 @@ impl Sequencer {
     /// Takes the steps that earlier runs have saved, which this run is expected to reach.
     pub(crate) fn expect(&self, steps: &[Step]) {
         let mut calls = self.calls();
-        calls.expected = steps.iter().filter_map(|step| step.answer_order).collect();
+        calls.expected_orders = steps.iter().filter_map(|step| step.answer_order).collect();
         calls.last_saved_order = steps.iter().filter_map(|step| step.begin_order).max();
-        calls.catch_up.unreached.load(steps);
-        // The step `CHANGE_NOTE` holds an earlier run's warning that the code has changed.
-        calls.catch_up.has_warning = steps.iter().any(|step| step.name == CHANGE_NOTE);
+        calls.progress.unreached.load(steps);
+        calls.progress.has_saved_warning = steps.iter().any(|step| step.name == CHANGE_NOTE);
     }
 
     /// Notes that the handler has asked for a step.
     pub(crate) fn reach(&self, name: &str) {
-        let catch_up = &mut self.calls().catch_up;
-        catch_up.unreached.reach(name);
+        let progress = &mut self.calls().progress;
+        progress.unreached.reach(name);
         // The worker's other runs may need to know that this code has the step: see `wait_for_branch`.
-        catch_up.probe.note_reach(name);
+        progress.probe.note_reach(name);
     }
 
-    /// Notes that the handler gets the answer of a step with these orders.
-    pub(crate) fn note_answer(&self, begin_order: Option<i64>, answer_order: i64) {
+    /// Notes that the handler gets the value of a step with these orders.
+    pub(crate) fn note_returned_value(&self, begin_order: Option<i64>, value_order: i64) {
         let mut calls = self.calls();
-        // This answer may win a race, so earlier waits without an answer need not be reached any more.
-        calls.catch_up.unreached.pass(answer_order);
+        // This value may win a race, so earlier waits without a value need not be reached any more.
+        calls.progress.unreached.pass(value_order);
 
         // If an earlier run began this step, the handler has skipped the unreached results before it. Their branches
         // have presumably lost a `select!`. That does not hold while a new step wants its permit, because changed code
         // may have replaced those results with the new step.
-        let has_new_step = calls.ready().any(|(rank, ..)| rank == Rank::NewStep);
+        let has_new_step = calls.ready().any(|call| call.rank == Rank::NewStep);
         if let Some(order) = begin_order
             && begin_order <= calls.last_saved_order
             && !has_new_step
         {
-            calls.catch_up.unreached.presume_lost_before(order);
+            calls.progress.unreached.presume_lost_before(order);
         }
     }
 
     /// Reads or changes the progress of the replay.
-    pub(crate) fn catch_up<T>(&self, access: impl FnOnce(&mut ReplayProgress) -> T) -> T {
-        access(&mut self.calls().catch_up)
+    pub(crate) fn with_progress<T>(&self, access: impl FnOnce(&mut ReplayProgress) -> T) -> T {
+        access(&mut self.calls().progress)
     }
 
     /// Returns `true` if the caller is part of a step's work.
     pub(crate) fn is_inside_call(&self) -> bool {
-        self.calls().current.is_some()
+        self.calls().polled_call.is_some()
     }
 
     /// Sets whether the handler may have other work that its wakers do not show.
@@ -335,8 +324,8 @@ impl Call<'_> {
         self.park(CallState::Ready { rank, fails: true }).await;
     }
 
-    /// Lets the job sleep until this step has an answer. Returns only if the job stays awake, so that the
-    /// caller can check for the answer again.
+    /// Lets the job sleep until this step has a value. Returns only if the job stays awake, so that the
+    /// caller can check for the value again.
     pub(crate) async fn wait_for(&self, step: Name) {
         self.park(CallState::Waiting(step)).await;
     }
@@ -360,7 +349,7 @@ impl Call<'_> {
 
             // The handler may block on this call with its own executor, which polls again only after a wake. So the
             // call wakes itself until the handler returns to the driver, or until `POLLS_WHEN_BLOCKING` is reached.
-            if needs_permit && calls.polls == parked_in {
+            if needs_permit && calls.handler_polls == parked_in {
                 polls += 1;
                 cx.waker().wake_by_ref();
             }
@@ -378,7 +367,7 @@ impl Call<'_> {
             .entries
             .entry(self.id)
             .and_modify(|entry| entry.state = state);
-        calls.polls
+        calls.handler_polls
     }
 
     /// Begins a poll of this call: stores the caller's waker, and clears `is_stalled`. Until the guard is
@@ -392,7 +381,7 @@ impl Call<'_> {
             .and_modify(|entry| entry.is_stalled = false);
         CurrentCallGuard {
             sequencer: self.sequencer,
-            outer: calls.current.replace(self.id),
+            outer: calls.polled_call.replace(self.id),
         }
     }
 }
@@ -414,6 +403,6 @@ struct CurrentCallGuard<'s> {
 
 impl Drop for CurrentCallGuard<'_> {
     fn drop(&mut self) {
-        self.sequencer.calls().current = self.outer;
+        self.sequencer.calls().polled_call = self.outer;
     }
 }

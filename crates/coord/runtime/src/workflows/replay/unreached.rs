@@ -1,22 +1,13 @@
 //! The saved steps that a replay has not reached yet, from which a run detects that its code has changed (CP-17).
 //!
-//! A *step* is a named value that is stored with a job. Each *run* of the job starts its handler from the top, and
-//! *replays* the steps that earlier runs have saved. The handler *reaches* a step by asking for it, and the value that
-//! it gets is an *answer*. If the handler wants a new step while a step that it should have reached is still unreached,
-//! that step is *missed*, and the code has changed. A *strict* workflow then fails, and any other logs a warning.
-//!
-//! - An *order* is a number from a counter of the job. A step stores the order at which it began (`begin_order`), and
-//!   the one at which it was answered (`answer_order`).
-//! - A *result* is a step that has been answered, or that has spawned child jobs.
-//! - A *note* is a step in which Esker records a fact about another step.
-//! - A *patch* is a named code change. When the handler asks about it, a step records whether it *applies* to the job.
-//!   A patch that applies is *unknown* until this run asks about it, because the running code may lack it.
+//! If the handler wants a new step while a step that it should have reached is still unreached, that step is *missed*,
+//! and the code has changed. A *result* is a step whose value the handler has had, or that has spawned child jobs. A
+//! patch that applies is *unknown* until this run asks about it, because the running code may lack it.
 //!
 //! Unchanged code reaches every result before it runs anything new, with two exceptions, both of which notes prove:
 //!
-//! - The handler has dropped the step's *branch* (one of its concurrent futures), because that branch has *lost* a race
-//!   such as a `select!`.
-//! - The step was a reaction to an error, and a *redrive* (an operator's retry of the dead job) has undone that error.
+//! - The handler has dropped the step's branch, because that branch has lost a race such as a `select!`.
+//! - The step was a reaction to an error, and a redrive has undone that error.
 //!
 //! A skipped result without such a note is at most *presumed* lost, which a strict workflow never accepts.
 
@@ -27,8 +18,12 @@ use std::{
 
 use crate::{AttemptNote, RESULT_STEP, Step, decode_patch, patch_note, replay_warning};
 
-/// A step's order and its stored name. A set of these sorts the steps by their orders.
-type StepPosition = (i64, String);
+/// A set of these sorts the steps by their orders.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct StepPosition {
+    order: i64,
+    name: String,
+}
 
 /// The unreached steps, sorted into sets by how certainly unchanged code reaches them.
 ///
@@ -37,25 +32,25 @@ type StepPosition = (i64, String);
 pub(crate) struct Unreached {
     /// The order of each unreached step, by its stored name.
     orders: HashMap<String, i64>,
-    /// The results, which unchanged code must reach. A spawn has the order of its beginning, and any other result that
-    /// of its answer.
+    /// The results, which unchanged code must reach. A spawn has its `begin_order`, and any other result its
+    /// `answer_order`.
     results: BTreeSet<StepPosition>,
     /// Results that the handler has skipped, at a time when a race may have dropped their branches.
     presumed_lost: BTreeSet<StepPosition>,
-    /// Waits without an answer, and patches that apply. They must be reached only until the handler gets a later
-    /// answer, which may have won a race against them.
+    /// Waits without a value, and patches that apply. They must be reached only until the handler gets a later
+    /// value, which may have won a race against them.
     open: BTreeSet<StepPosition>,
     /// Steps that show how far the job had come, but that unchanged code may skip.
     optional: BTreeSet<StepPosition>,
     /// The names of the unknown patches, by their orders.
     unknown_patches: BTreeMap<i64, String>,
     /// The steps that an earlier replay has missed, perhaps only because their branches were slow. This replay delays
-    /// the answers before such a step, to give its branch time.
+    /// the values before such a step, to give its branch time.
     awaited: BTreeSet<StepPosition>,
     /// True while unchanged code cannot skip a result, so that none is presumed lost.
     ///
     /// It is set at the start of a run whose steps cannot be nested. (A replay skips the steps within a saved step.) It
-    /// is cleared when the handler gets an answer while it also awaits something other than a step, because that answer
+    /// is cleared when the handler gets a value while it also awaits something other than a step, because that value
     /// may drop a branch on its way to a result.
     pub(crate) needs_all_results: bool,
 }
@@ -65,7 +60,7 @@ pub(crate) struct MissedStep {
     pub(crate) name: String,
     /// A patch that may have led to the step, and that the handler has not asked for.
     pub(crate) unknown_patch: Option<String>,
-    /// True if an answer may have dropped the step's branch, and the step is not in `awaited`. The job then replays
+    /// True if a value may have dropped the step's branch, and the step is not in `awaited`. The job then replays
     /// once more, waiting for that branch, before it reports a change.
     pub(crate) may_be_dropped: bool,
 }
@@ -101,26 +96,31 @@ impl Unreached {
             let (set, order) = if is_optional {
                 (&mut self.optional, begun)
             } else if let Some((patch, true)) = decode_patch(step) {
-                // `true` means that the patch applies.
                 self.unknown_patches.insert(begun, patch.to_owned());
                 (&mut self.open, begun)
             } else if step.children.is_some() {
                 (&mut self.results, begun)
-            } else if let Some(answered) = step.answer_order {
-                (&mut self.results, answered)
+            } else if let Some(value_order) = step.answer_order {
+                (&mut self.results, value_order)
             } else if step.deadline.is_some() {
-                // A wait that has no answer yet.
+                // A wait that has no value yet.
                 (&mut self.open, begun)
             } else {
-                // The step was never answered, so it may come from `save_in` within the work of another step. A replay
-                // skips that work.
+                // The handler never got the value, so it may come from `save_in` within the work of another step. A
+                // replay skips that work.
                 (&mut self.optional, begun)
             };
 
-            set.insert((order, step.name.clone()));
+            set.insert(StepPosition {
+                order,
+                name: step.name.clone(),
+            });
             self.orders.insert(step.name.clone(), order);
             if awaited.contains(&*step.name) {
-                self.awaited.insert((order, step.name.clone()));
+                self.awaited.insert(StepPosition {
+                    order,
+                    name: step.name.clone(),
+                });
             }
         }
     }
@@ -132,7 +132,7 @@ impl Unreached {
         };
         self.unknown_patches.retain(|_, patch| patch_note(patch) != name);
 
-        let position = (order, name);
+        let position = StepPosition { order, name };
         for set in [
             &mut self.results,
             &mut self.presumed_lost,
@@ -146,21 +146,24 @@ impl Unreached {
         // The handler is past these patches without having asked about them. They do not count as missed, because code
         // from which a finished patch was removed behaves like that.
         for (order, patch) in self.unknown_patches.range(..order) {
-            self.open.remove(&(*order, patch_note(patch)));
+            self.open.remove(&StepPosition {
+                order: *order,
+                name: patch_note(patch),
+            });
         }
     }
 
-    /// Notes that the handler gets an answer. That may end a race, so earlier open and optional steps need not be
+    /// Notes that the handler gets a value. That may end a race, so earlier open and optional steps need not be
     /// reached.
-    pub(super) fn pass(&mut self, answer_order: i64) {
-        remove_before(&mut self.open, answer_order);
-        remove_before(&mut self.optional, answer_order);
+    pub(super) fn pass(&mut self, value_order: i64) {
+        remove_before(&mut self.open, value_order);
+        remove_before(&mut self.optional, value_order);
     }
 
     /// Moves the results before this order to `presumed_lost`, unless `needs_all_results` is set. The caller passes the
     /// beginning of a saved step that the handler has come to.
     pub(super) fn presume_lost_before(&mut self, order: i64) {
-        while !self.needs_all_results && self.results.first().is_some_and(|first| first.0 < order) {
+        while !self.needs_all_results && self.results.first().is_some_and(|first| first.order < order) {
             self.presumed_lost.extend(self.results.pop_first());
         }
     }
@@ -168,21 +171,21 @@ impl Unreached {
     /// Returns the order of the first step of any kind that the handler may still reach.
     pub(crate) fn first_order(&self) -> Option<i64> {
         let sets = [&self.results, &self.open, &self.optional];
-        sets.into_iter().filter_map(|set| Some(set.first()?.0)).min()
+        sets.into_iter().filter_map(|set| Some(set.first()?.order)).min()
     }
 
     pub(super) fn first_result_order(&self) -> Option<i64> {
-        Some(self.results.first()?.0)
+        Some(self.results.first()?.order)
     }
 
     pub(super) fn has_unknown_patch(&self) -> bool {
         !self.unknown_patches.is_empty()
     }
 
-    /// If an awaited step comes after the answer with this order, returns the unreached results before that step. The
-    /// caller only counts them: the fewer there are, the longer it delays the answer.
-    pub(super) fn results_before_awaited(&self, answer_order: i64) -> Option<impl Iterator> {
-        let awaited = self.awaited.iter().find(|(order, _)| *order > answer_order)?;
+    /// If an awaited step comes after the value with this order, returns the unreached results before that step. The
+    /// caller only counts them: the fewer there are, the longer it delays the value.
+    pub(super) fn results_before_awaited(&self, value_order: i64) -> Option<impl Iterator> {
+        let awaited = self.awaited.iter().find(|step| step.order > value_order)?;
         Some(self.results.range(..awaited))
     }
 
@@ -194,12 +197,12 @@ impl Unreached {
         let presumed_lost = (is_strict || self.has_unknown_patch()).then_some(&self.presumed_lost);
         let sets = || presumed_lost.into_iter().chain([&self.results, &self.open]);
         let first = sets().find_map(BTreeSet::first)?;
-        let (last_order, _) = sets().filter_map(BTreeSet::last).max()?;
+        let last = sets().filter_map(BTreeSet::last).max()?;
 
         // The latest unknown patch at or before the last missed step may explain the miss.
-        let patch = self.unknown_patches.range(..=*last_order).next_back();
+        let patch = self.unknown_patches.range(..=last.order).next_back();
         Some(MissedStep {
-            name: first.1.clone(),
+            name: first.name.clone(),
             unknown_patch: patch.map(|(_, patch)| patch.clone()),
             may_be_dropped: !self.needs_all_results && !self.awaited.contains(first),
         })
@@ -217,13 +220,13 @@ fn steps_with_note(steps: &[Step], is_wanted: impl Fn(AttemptNote) -> bool) -> H
 
 /// Removes the steps whose orders are below `order`.
 fn remove_before(set: &mut BTreeSet<StepPosition>, order: i64) {
-    while set.first().is_some_and(|first| first.0 < order) {
+    while set.first().is_some_and(|first| first.order < order) {
         set.pop_first();
     }
 }
 
-/// Returns `true` for a step that the handler has asked for or written. The others are signals (values sent to the job)
-/// that no wait has read, the job's own return value, notes, and saved warnings about changed code.
+/// Returns `true` for a step that the handler has asked for or written. The others are signals that no wait has read,
+/// the job's own return value, notes, and saved warnings about changed code.
 fn is_from_call(step: &Step) -> bool {
     !step.is_unread_signal()
         && step.name != RESULT_STEP

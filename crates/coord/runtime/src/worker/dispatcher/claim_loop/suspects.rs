@@ -1,12 +1,8 @@
 //! Keeps suspects apart from other jobs.
 //!
-//! A job has a limited number of attempts, and a job that crashes its process also costs the jobs beside it an attempt.
-//! So a job whose last attempt follows a crash, a *suspect*, runs alone (CJ-21). *Permits* of a semaphore keep it apart
-//! from the last attempts of all dispatchers in this process: a last attempt holds one permit, and a suspect holds all.
-//!
-//! A claim takes jobs in order, and its `Admission` says where it stops: before the first last attempt
-//! (`NoLastAttempts`), before the first suspect (`NoSuspects`), after that suspect (`UpToSuspect`), or nowhere (`All`).
-//! The reply reports the job at which the claim has stopped as `risky`.
+//! Each last attempt holds one of the process's [`Permits`](isolation::Permits), and a suspect holds all (CJ-21). A
+//! claim's [`Admission`] says at which last attempt or suspect it stops, and the reply reports that job as a
+//! [`RiskyJob`].
 
 use std::{pin::pin, time::Duration};
 
@@ -14,8 +10,11 @@ use esker_db_api::{Instant, sleep};
 use futures_util::future::select;
 use tokio_util::sync::CancellationToken;
 
-use super::{ClaimLoop, QueueQuota};
-use crate::{Admission, Result, RiskyJob, worker::isolation};
+use super::ClaimLoop;
+use crate::{
+    Admission, Result, RiskyJob,
+    worker::{dispatcher::claim_planner::QueueQuota, isolation},
+};
 
 /// How long a dispatcher leaves a suspect unclaimed while its own jobs end. Meanwhile, the suspect holds up
 /// the queue's other workers too.
@@ -33,7 +32,7 @@ impl ClaimLoop<'_> {
     /// Claims the jobs that may start beside the running ones. Returns the suspect at which a claim has stopped, if
     /// any.
     pub(super) async fn claim(&mut self, quotas: &[QueueQuota]) -> Result<Option<Suspect>> {
-        if !self.dispatcher.isolates {
+        if !self.dispatcher.isolates_suspects {
             return self.exchange(quotas, Admission::All, None).await;
         }
         // Any claimed job may be a last attempt, so reserve a permit for each. This fails while a suspect of another

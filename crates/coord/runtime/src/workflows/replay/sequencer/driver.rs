@@ -1,8 +1,7 @@
 //! Polls a job's handler, and decides what follows whenever the handler is *idle*: pending, and not woken (CP-07).
 //!
-//! A *call* is the handler's request for a saved step, and waits for a *permit* before it returns a value or starts
-//! work. The driver gives the next permit, waits for *other work* (futures of the handler that are not calls), or ends
-//! the run so that the job sleeps. [The sequencer](super) has the calls, the invariants and the other terms.
+//! The driver gives the next permit, waits for the handler's other work, or ends the run so that the job sleeps. [The
+//! sequencer](super) has the calls and the invariants.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,16 +18,16 @@ use esker_db_api::{Instant, sleep};
 use futures_util::{FutureExt as _, task::AtomicWaker};
 use tokio::sync::Semaphore;
 
-use super::{CallEntry, CallState, Calls, Sequencer};
+use super::{CallEntry, CallState, Calls, ReadyCall, Sequencer};
 use crate::{
     BoxFuture, Name,
     workflows::replay::{catch_up::ReplayProgress, probes::Departure, rank::Rank},
 };
 
-/// How long the driver delays a sleep, or a permit that would skip an expected answer, while there is other work.
+/// How long the driver delays a sleep, or a permit that would skip an expected value, while there is other work.
 const OTHER_WORK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often waiting calls check the store for their answers while the job stays awake.
+/// How often waiting calls check the store for their values while the job stays awake.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of polls of a handler after which the driver yields to other futures.
@@ -56,15 +55,15 @@ enum DriverDecision {
     PollAgain,
     /// Waits for a wake, with an optional timeout.
     Wait(Option<Duration>),
-    /// Keeps the job awake, and lets the waiting calls check for their answers periodically.
-    Watch,
+    /// Keeps the job awake, and lets the waiting calls check for their values periodically.
+    StayAwake,
     /// Ends the run.
     Suspend(Suspension),
 }
 
 /// The reason to drop a handler that has not returned.
 pub(crate) enum Suspension {
-    /// The job sleeps until one of these steps has an answer.
+    /// The job sleeps until one of these steps has a value.
     Sleep {
         steps: Vec<Name>,
         /// True if the handler also awaits a future that is not a call, which is dropped with it.
@@ -77,14 +76,30 @@ pub(crate) enum Suspension {
 impl DriverDecision {
     /// Waits for a branch that may be on its way to a saved step.
     ///
-    /// If the step may belong to a patch that this code lacks, all such jobs would wait in vain and fill the worker.
-    /// So only one run, `catch_up.probe`, waits to find out, and `ask_to_wait` tells the others to depart.
-    fn wait_for_branch(delay: Duration, catch_up: &mut ReplayProgress) -> Self {
-        match catch_up.ask_to_wait() {
+    /// If the step may belong to a patch that this code lacks, all such jobs would wait in vain and fill the worker. So
+    /// only the worker's probe waits, and the other runs depart.
+    fn wait_for_branch(delay: Duration, progress: &mut ReplayProgress) -> Self {
+        match progress.ask_to_wait() {
             Some(departure) => Self::Suspend(Suspension::Depart(departure)),
             None => Self::Wait(Some(delay)),
         }
     }
+}
+
+/// The latest test whether a call has stalled.
+#[derive(Clone, Copy, PartialEq)]
+struct StallTest {
+    call_id: u64,
+    /// `Calls::changes` at that time.
+    changes: u64,
+}
+
+/// The wait that `OTHER_WORK_TIMEOUT` limits. It starts anew when the calls change.
+#[derive(Clone, Copy)]
+struct OtherWorkWait {
+    /// `Calls::changes` at its start.
+    changes: u64,
+    since: Instant,
 }
 
 /// Polls a handler, and gives its calls their permits.
@@ -92,17 +107,15 @@ pub(crate) struct Driver<'s> {
     sequencer: &'s Sequencer,
     /// Made at the first call, so that a handler without steps pays nothing.
     waker: Option<Arc<HandlerWaker>>,
-    /// The id of the call that was last tested for a stall, and `Calls::changes` at that time.
-    probed: Option<(u64, u64)>,
-    /// `Calls::changes` and the time at the start of the wait that `OTHER_WORK_TIMEOUT` limits.
-    waiting_since: Option<(u64, Instant)>,
+    stall_test: Option<StallTest>,
+    other_work_wait: Option<OtherWorkWait>,
     /// How long the job stays awake for a step that has begun its work and then stalled.
     longest_stall: Duration,
     /// The time at which such a step first kept the job awake. Each permit resets it.
     stalled_since: Option<Instant>,
     /// The timer of `DriverDecision::Wait`.
     pause: Option<BoxFuture<'static, ()>>,
-    /// The timer of `DriverDecision::Watch`.
+    /// The timer of `DriverDecision::StayAwake`.
     recheck_timer: Option<BoxFuture<'static, ()>>,
 }
 
@@ -111,8 +124,8 @@ impl<'s> Driver<'s> {
         Self {
             sequencer,
             waker: None,
-            probed: None,
-            waiting_since: None,
+            stall_test: None,
+            other_work_wait: None,
             longest_stall,
             stalled_since: None,
             pause: None,
@@ -127,9 +140,9 @@ impl<'s> Driver<'s> {
         cx: &mut Context<'_>,
     ) -> Poll<Result<F::Output, Suspension>> {
         // Until its first call, the handler is polled like any future.
-        if !self.sequencer.is_used.load(SeqCst) {
+        if !self.sequencer.has_made_call.load(SeqCst) {
             let polled = handler.as_mut().poll(cx);
-            if polled.is_ready() || !self.sequencer.is_used.load(SeqCst) {
+            if polled.is_ready() || !self.sequencer.has_made_call.load(SeqCst) {
                 return polled.map(Ok);
             }
         }
@@ -141,7 +154,7 @@ impl<'s> Driver<'s> {
             // A wake during this poll need not wake the task, because the loop checks `is_woken`.
             handler_waker.task.take();
             handler_waker.is_woken.store(false, SeqCst);
-            self.sequencer.calls().polls += 1;
+            self.sequencer.calls().handler_polls += 1;
             if let Poll::Ready(result) = handler.as_mut().poll(&mut Context::from_waker(&waker)) {
                 return Poll::Ready(Ok(result));
             }
@@ -156,8 +169,7 @@ impl<'s> Driver<'s> {
                 continue;
             }
 
-            // `is_due` is true if the handler must be polled again at once.
-            let is_due = match self.decide(&waker, clones) {
+            let polls_again = match self.decide(&waker, clones) {
                 DriverDecision::PollAgain => true,
                 DriverDecision::Suspend(suspension) => return Poll::Ready(Err(suspension)),
                 DriverDecision::Wait(pause) => {
@@ -166,10 +178,10 @@ impl<'s> Driver<'s> {
                         .as_mut()
                         .is_some_and(|pause| pause.poll_unpin(cx).is_ready())
                 }
-                DriverDecision::Watch => self.recheck_if_due(cx),
+                DriverDecision::StayAwake => self.recheck_if_due(cx),
             };
             handler_waker.task.register(cx.waker());
-            if !is_due && !handler_waker.is_woken.load(SeqCst) {
+            if !polls_again && !handler_waker.is_woken.load(SeqCst) {
                 return Poll::Pending;
             }
         }
@@ -182,7 +194,7 @@ impl<'s> Driver<'s> {
     ///
     /// The first case that applies decides:
     ///
-    /// 1. No call wants a permit or waits for an answer, so there is nothing to decide.
+    /// 1. No call wants a permit or waits for a value, so there is nothing to decide.
     /// 2. An active call holds up the decision. It is tested for a stall, and then awaited.
     /// 3. A branch with other work may still reach a saved step, and gets time for that.
     /// 4. No call wants a permit, so the job sleeps.
@@ -193,8 +205,8 @@ impl<'s> Driver<'s> {
         let Calls {
             entries,
             changes,
-            expected,
-            catch_up,
+            expected_orders,
+            progress,
             ..
         } = &mut *calls;
 
@@ -207,12 +219,16 @@ impl<'s> Driver<'s> {
 
         // A busy call holds up every decision. Running work holds up only a failure or a sleep.
         let running = first_active(entries, &CallState::Running);
-        let must_be_alone = next.is_none_or(|(.., fails)| fails);
+        let must_be_alone = next.is_none_or(|call| call.fails);
         if let Some(id) = first_active(entries, &CallState::Busy).or(running.filter(|_| must_be_alone)) {
             // This call was tested for a stall and nothing has changed since, so it is really active. Wait for it.
-            if self.probed.replace((id, *changes)) == Some((id, *changes)) {
+            let test = StallTest {
+                call_id: id,
+                changes: *changes,
+            };
+            if self.stall_test.replace(test) == Some(test) {
                 return if is_waiting {
-                    DriverDecision::Watch
+                    DriverDecision::StayAwake
                 } else {
                     DriverDecision::Wait(None)
                 };
@@ -228,48 +244,49 @@ impl<'s> Driver<'s> {
         }
 
         // A branch with other work may still be on its way to a step. It is too early to go on without that branch if
-        // the job would sleep, or if the next permit would skip an answer that an earlier run got first.
-        let is_early = next.is_none_or(|(rank, ..)| {
+        // the job would sleep, or if the next permit would skip a value that an earlier run got first.
+        let is_early = next.is_none_or(|ReadyCall { rank, .. }| {
             !rank.is_decision()
-                && expected
+                && expected_orders
                     .first()
                     .is_some_and(|first| Rank::Recorded(*first) < rank)
         });
 
-        // Clones of the handler's waker that no call holds belong to other work. `catch_up` may then delay the permit.
+        // Clones of the handler's waker that no call holds belong to other work. `progress` may then delay the permit.
         let call_wakers = entries.values().filter(|entry| entry.waker.holds(waker));
         let has_other_futures = clones > call_wakers.count();
         let work = self.sequencer.other_work(has_other_futures);
-        if let Some(delay) = next.and_then(|(rank, ..)| catch_up.delay(rank, work)) {
-            return DriverDecision::wait_for_branch(delay, catch_up);
+        if let Some(delay) = next.and_then(|call| progress.delay(call.rank, work)) {
+            return DriverDecision::wait_for_branch(delay, progress);
         }
 
-        // Even if `catch_up` asks for no delay, an early decision waits for other work, for up to `OTHER_WORK_TIMEOUT`
+        // Even if `progress` asks for no delay, an early decision waits for other work, for up to `OTHER_WORK_TIMEOUT`
         // since the calls last changed. Hidden work delays only a permit, and not a sleep.
         let has_other_work =
             has_other_futures || next.is_some() && self.sequencer.has_hidden_work.load(SeqCst);
         if is_early && running.is_none() && has_other_work {
-            let since = self.waiting_since.filter(|(seen, _)| seen == changes);
-            let waited = self
-                .waiting_since
-                .insert(since.unwrap_or_else(|| (*changes, Instant::now())))
-                .1
-                .elapsed();
+            let ongoing = self.other_work_wait.filter(|wait| wait.changes == *changes);
+            let since = ongoing.map_or_else(Instant::now, |wait| wait.since);
+            self.other_work_wait = Some(OtherWorkWait {
+                changes: *changes,
+                since,
+            });
+            let waited = since.elapsed();
             if let Some(left) = OTHER_WORK_TIMEOUT.checked_sub(waited) {
                 // Dropping a clone of the waker wakes nobody, so the driver polls. Each pause is as long as the wait
                 // so far, which doubles the pauses.
                 return DriverDecision::wait_for_branch(
                     waited.min(left).max(Duration::from_millis(1)),
-                    catch_up,
+                    progress,
                 );
             }
 
-            // The time is over, so no later call waits for the answers that the handler has not asked for.
-            expected.clear();
+            // The time is over, so no later call waits for the values that the handler has not asked for.
+            expected_orders.clear();
         }
 
-        // If no call wants a permit, all wait for answers, and the job can sleep.
-        let Some((rank, id, _)) = next else {
+        // If no call wants a permit, all wait for values, and the job can sleep.
+        let Some(ReadyCall { rank, id, .. }) = next else {
             // Sleeping would discard the work that a stalled step has begun, so that step gets `longest_stall` to
             // resume.
             let is_half_done = entries.values().any(|entry| entry.has_begun && entry.is_stalled);
@@ -277,7 +294,7 @@ impl<'s> Driver<'s> {
                 || is_half_done
                     && self.stalled_since.get_or_insert_with(Instant::now).elapsed() < self.longest_stall
             {
-                return DriverDecision::Watch;
+                return DriverDecision::StayAwake;
             }
 
             let steps = entries.values().filter_map(|entry| match &entry.state {
