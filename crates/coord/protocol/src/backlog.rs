@@ -4,7 +4,7 @@
 //! reads no further line while the charges are at their limit.
 //!
 //! A program's thread may be unable to read while it writes. So nothing that waits for the program keeps a charge,
-//! except for small answers. Large answers have no charge, and instead wait for room in the `Outbox`.
+//! except for small answers. Large answers have no charge, and instead wait for room in the `WriteBuffer`.
 
 use tokio::sync::watch;
 

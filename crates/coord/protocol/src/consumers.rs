@@ -1,14 +1,8 @@
-//! Passes a consumer's batches to a program (WORK-60), and handles the program's requests that move a consumer.
+//! Passes a consumer's batches to a program (WORK-60).
 //!
-//! A *consumer* reads a stream's events in batches, and saves the offset that it has reached. The *program* is the
-//! app's process, written with one of Esker's packages for other languages, and a `Link` is the connection to it. A
-//! *run* is the program's handling of one batch. Esker sends to a run through its `RunChannel`, and receives the run's
-//! messages in its *inbox*.
-//!
-//! A batch is sent as if it were a job, so the package runs it with the same middleware, timeouts and error hooks.
-//! `Consumer`, of `esker_coord_runtime`, drives the `BatchForwarder` of this file: it holds the consumer's lock, retries a
-//! failed batch, and narrows it down to the failing event. After `JobError::release`, it retries the batch without
-//! counting a failure.
+//! A batch is sent as if it were a job, so the package runs it with the same middleware, timeouts and error hooks. The
+//! runtime's [`Consumer`] drives the [`BatchForwarder`]: it holds the consumer's lock, retries a failed batch, and
+//! narrows it down to the failing event. After `JobError::release`, it retries the batch without counting a failure.
 //!
 //! The batches of one consumer do not overlap in a worker: a batch waits until the program has ended a cancelled run,
 //! for at most [`CANCELLED_RUN_TIMEOUT`].
@@ -18,7 +12,7 @@ use std::{cell::Cell, future::pending, sync::Arc, time::Duration};
 use anyhow::Context as _;
 use esker_coord_runtime::{
     BatchHandler, Consumer, ConsumerFailure, ConsumerOptions, DEFAULT_BATCH_TIMEOUT, EventBatch, JobError,
-    LocalName, Name, OffsetAdvance, Store, advance_offset, engine, last_error::TIMED_OUT,
+    Store, last_error::TIMED_OUT,
 };
 use esker_support::text::printable;
 use serde::{Deserialize, Serialize};
@@ -26,7 +20,7 @@ use tokio::{sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    failures::{FailedBatch, ReportSender, ReportedCause},
+    failures::{FailedBatch, ReportSender, ReportedCause, RunOrigin},
     link::{Link, OnHang, Parsed, RunChannel},
     messages::{CancelReason, Keys, Outgoing, RunMessage, to_json},
     options::{QueueSpec, duration},
@@ -95,88 +89,6 @@ pub(super) fn consumers_of<'s>(
     Ok(consumers)
 }
 
-/// The request that marks a batch as handled, outside of the app's transactions. It moves the consumer to
-/// `new_offset`, and fails unless the consumer is at `old_offset`.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct AdvanceOffset {
-    stream: String,
-    consumer: String,
-    /// `None` stands for any offset below the new one.
-    old_offset: Option<i64>,
-    new_offset: i64,
-    /// `None` stands for any version.
-    version: Option<i64>,
-}
-
-impl AdvanceOffset {
-    pub(super) async fn save(&self, store: &Store) -> esker_coord_runtime::Result<()> {
-        let stream = store.stream(&self.stream)?;
-        let old_offset = match self.old_offset {
-            Some(offset) => offset,
-            None => stream.get_offset(&self.consumer).await?,
-        };
-        let advance = OffsetAdvance::new(&self.stream, &self.consumer, old_offset, self.new_offset)?;
-        advance_offset(&stream, &advance.of_version(self.version)).await
-    }
-}
-
-/// The request that moves a consumer to any offset.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Seek {
-    stream: String,
-    consumer: String,
-    offset: i64,
-    /// Allows a consumer without a saved offset.
-    #[serde(default)]
-    new: bool,
-}
-
-impl Seek {
-    /// Moves the consumer, and returns its previous offset. An unknown consumer needs `new`, because a consumer that
-    /// was added by a typo would never read, and so would keep the stream from being trimmed.
-    pub(super) async fn run(&self, store: &Store) -> anyhow::Result<i64> {
-        let stored = engine(store).consumer(Name::new(&self.stream)?, LocalName::new(&self.consumer)?);
-        anyhow::ensure!(
-            self.new || stored.await?.is_some(),
-            "the stream {:?} has no consumer {:?}; to add one, set the option `new`",
-            self.stream,
-            self.consumer
-        );
-
-        let stream = store.stream(&self.stream)?;
-        Ok(stream.seek(&self.consumer, self.offset).await?)
-    }
-}
-
-/// The request that pauses or resumes a consumer.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct PauseConsumer {
-    stream: String,
-    consumer: String,
-    paused: bool,
-}
-
-impl PauseConsumer {
-    pub(super) async fn run(&self, store: &Store) -> anyhow::Result<()> {
-        let stream = store.stream(&self.stream)?;
-        let exists = if self.paused {
-            stream.pause_consumer(&self.consumer).await?
-        } else {
-            stream.resume_consumer(&self.consumer).await?
-        };
-        anyhow::ensure!(
-            exists,
-            "the stream {:?} has no consumer {:?}",
-            self.stream,
-            self.consumer
-        );
-        Ok(())
-    }
-}
-
 /// The payload of a batch's job.
 #[derive(Serialize)]
 struct BatchPayload<'a> {
@@ -194,14 +106,12 @@ pub(super) struct BatchForwarder<'a, F> {
     next_program: F,
     /// Receives the reports of failed batches, if the program has asked for them.
     reports: Option<&'a ReportSender>,
-    /// Whether to kill a process that ignores the cancellation of a run.
     on_hang: OnHang,
     /// Cancelled when the worker begins to stop.
     stop: CancellationToken,
-    /// The inbox of the previous run. It closes when the program has ended that run.
-    cancelled_run: Cell<Option<Inbox>>,
-    /// The details for the report, if the previous run has failed.
-    last_run: Cell<Option<FailedBatch>>,
+    /// It closes when the program has ended that run.
+    previous_inbox: Cell<Option<Inbox>>,
+    previous_failure: Cell<Option<FailedBatch>>,
 }
 
 impl<'a, F: AsyncFn() -> Arc<Link>> BatchForwarder<'a, F> {
@@ -218,18 +128,18 @@ impl<'a, F: AsyncFn() -> Arc<Link>> BatchForwarder<'a, F> {
             reports,
             on_hang,
             stop,
-            cancelled_run: Cell::new(None),
-            last_run: Cell::new(None),
+            previous_inbox: Cell::new(None),
+            previous_failure: Cell::new(None),
         }
     }
 
     /// Waits until the program has ended the last run, so that batches do not overlap in a worker. The run's remaining
     /// messages are discarded.
-    async fn wait_for_cancelled_run(&self) {
+    async fn wait_for_previous_run(&self) {
         // The guard puts the inbox back if this wait is cancelled.
         let mut guard = InboxGuard {
-            home: &self.cancelled_run,
-            receiver: self.cancelled_run.take(),
+            home: &self.previous_inbox,
+            receiver: self.previous_inbox.take(),
         };
         while let Some(inbox) = &mut guard.receiver
             && inbox.recv().await.is_some()
@@ -262,7 +172,7 @@ impl<'a, F: AsyncFn() -> Arc<Link>> BatchForwarder<'a, F> {
         BatchRun {
             channel,
             inbox: InboxGuard {
-                home: &self.cancelled_run,
+                home: &self.previous_inbox,
                 receiver: Some(inbox),
             },
             stack: None,
@@ -272,11 +182,11 @@ impl<'a, F: AsyncFn() -> Arc<Link>> BatchForwarder<'a, F> {
 
 impl<F: AsyncFn() -> Arc<Link>> BatchHandler for BatchForwarder<'_, F> {
     async fn handle(&self, batch: EventBatch) -> Result<(), JobError> {
-        self.last_run.set(None);
+        self.previous_failure.set(None);
 
         let ready = async {
             // If the previous run hangs, this batch begins anyway.
-            let _hangs = timeout(CANCELLED_RUN_TIMEOUT, self.wait_for_cancelled_run()).await;
+            let _hangs = timeout(CANCELLED_RUN_TIMEOUT, self.wait_for_previous_run()).await;
             (self.next_program)().await
         };
         let program = self
@@ -298,17 +208,20 @@ impl<F: AsyncFn() -> Arc<Link>> BatchHandler for BatchForwarder<'_, F> {
             }
         };
 
-        self.last_run.set(Some(FailedBatch {
+        self.previous_failure.set(Some(FailedBatch {
             cause,
             stack: run.stack.take(),
-            origin: Some((program, run.channel.run)),
+            origin: Some(RunOrigin {
+                link: program,
+                run_number: run.channel.run_number,
+            }),
         }));
         Err(error)
     }
 
     fn report(&self, failure: ConsumerFailure) {
         // Without a failed run, the failure was in Esker itself.
-        let run = self.last_run.take().unwrap_or(FailedBatch {
+        let run = self.previous_failure.take().unwrap_or(FailedBatch {
             cause: ReportedCause::Esker,
             stack: None,
             origin: None,

@@ -1,6 +1,4 @@
 //! The requests that enqueue one job, or many in one transaction (CJ-25).
-//!
-//! A program in another language sends these as JSON over the worker protocol.
 
 use anyhow::Context as _;
 use esker_coord_runtime::{CheckedJob, JobOptions, Store, engine_of};

@@ -7,11 +7,6 @@
 //!   until then.
 //! - No report is lost silently: one that reaches no process goes to Esker's own log.
 //!
-//! The *program* is the app's code, in one or more processes, each connected by a `Link`. A *run* is a process's
-//! handling of one attempt of a job, or of one batch of events for a *consumer* (a named reader of a stream). A process
-//! *retires* when it has asked to be replaced and nothing holds an `InUse` for it. A *claim* is a worker's temporary
-//! hold on a job, without which it cannot store the job's outcome.
-//!
 //! `RunObserver`, `WorkerObserver` and `FailedBatch` each put a `FailureReport` into a channel, whose receiver calls
 //! `deliver`.
 
@@ -95,8 +90,8 @@ pub(super) struct FailedMessage {
     /// The handler's stack trace at the moment of its timeout.
     stack: Option<String>,
     trace_context: Option<String>,
-    /// The tag (the id on the link) of the failed run, by which its process finds the exception. `None` if there was no
-    /// run, or the report goes to another process.
+    /// The tag of the failed run, by which its process finds the exception. `None` if there was no run, or the report
+    /// goes to another process.
     run: Option<String>,
     payload_json: Option<String>,
 }
@@ -118,8 +113,7 @@ pub(super) struct RunObserver {
     payload: Payload,
     /// Keeps the run's process alive until the report is delivered.
     process: InUse,
-    /// The number of the run on its connection.
-    run: u64,
+    run_number: u64,
     reports: ReportSender,
     /// The cause and the error, if the program has failed the run or died.
     program_error: OnceLock<(ReportedCause, String)>,
@@ -140,7 +134,7 @@ impl RunObserver {
             trace_context: job.trace_context.clone(),
             payload: job.payload.clone(),
             process: channel.link.keep_in_use(),
-            run: channel.run,
+            run_number: channel.run_number,
             reports: reports.clone(),
             program_error: OnceLock::new(),
             stack: OnceLock::new(),
@@ -196,7 +190,7 @@ impl Drop for RunObserver {
             error,
             stack: self.stack.take(),
             trace_context: self.trace_context.take(),
-            run: Some(RunChannel::tag(self.run)),
+            run: Some(RunChannel::tag(self.run_number)),
             payload_json: text_of(&self.payload),
         };
 
@@ -241,8 +235,14 @@ impl FailureObserver for WorkerObserver {
 pub(super) struct FailedBatch {
     pub(super) cause: ReportedCause,
     pub(super) stack: Option<String>,
-    /// The process that has the handler's exception, and the number of the run there.
-    pub(super) origin: Option<(Arc<Link>, u64)>,
+    /// The process that has the handler's exception.
+    pub(super) origin: Option<RunOrigin>,
+}
+
+/// A run in a process.
+pub(super) struct RunOrigin {
+    pub(super) link: Arc<Link>,
+    pub(super) run_number: u64,
 }
 
 impl FailedBatch {
@@ -270,11 +270,14 @@ impl FailedBatch {
             error: failure.error,
             stack: self.stack,
             trace_context: None,
-            run: self.origin.as_ref().map(|(_, run)| RunChannel::tag(*run)),
+            run: self
+                .origin
+                .as_ref()
+                .map(|origin| RunChannel::tag(origin.run_number)),
             payload_json: Some(batch.to_string()),
         };
 
-        reports.send(failure, self.origin.map(|(link, _)| link.keep_in_use()));
+        reports.send(failure, self.origin.map(|origin| origin.link.keep_in_use()));
     }
 }
 

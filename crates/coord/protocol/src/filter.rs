@@ -1,6 +1,4 @@
 //! Limits a worker to some of its program's queues (WORK-12).
-//!
-//! The *program* is the app that `esker worker` runs. It declares its queues when it starts.
 
 use esker_coord_runtime::Outbox;
 use esker_support::text::printable;
@@ -39,8 +37,7 @@ impl QueueFilter<'_> {
     }
 }
 
-/// The name of a queue in the app's code. An outbox (a queue of deliveries to external systems) is stored under a
-/// reserved prefix, which this removes.
+/// The name of a queue in the app's code. An outbox is stored under a reserved prefix, which this removes.
 pub(super) fn short_name(spec: &QueueSpec) -> &str {
     Outbox::of_queue_name(&spec.name).unwrap_or(&spec.name)
 }

@@ -5,14 +5,17 @@
 //!
 //! This crate only supervises processes and translates messages. The runtime is in `esker-coord-runtime`.
 //!
-//! A *program* is the app at the other end of a connection. It sends *requests*, such as `enqueue`. Esker sends it
-//! *runs*: each is one attempt of a job, or one batch of a consumer. During a run, the program makes *calls*, such as
-//! `step` and `sleep`.
+//! A *program* is the app at the other end of a connection, the `Link`. It sends *requests*, such as `enqueue`. Esker
+//! sends it *runs*: each is one attempt of a job, or one batch of a consumer. During a run, the program makes *calls*,
+//! such as `step` and `sleep`. Each line begins with a *tag*, which names its request or run.
+//!
+//! A program *retires* by asking to be replaced. It may also ask for *reports* of failures, for its log and error
+//! hooks. The first page of `esker-coord-runtime` has the terms of workers and workflows.
 //!
 //! | part | modules |
 //! |---|---|
-//! | the connection | `link`, `backlog`, `outbox`, `messages`, `options`, `stdio` |
-//! | requests | `requests`, and for each topic `enqueue`, `managing`, `schedules`, `status`, `streams`, `locks`, `setup` |
+//! | the connection | `link`, `backlog`, `write_buffer`, `messages`, `options`, `stdio` |
+//! | requests | `session`, `requests`, and by topic `enqueue`, `managing`, `schedules`, `status`, `streams`, `consumer_requests`, `locks`, `setup` |
 //! | runs | `run` for jobs, `consumers` for batches, `failures` for the reports of both |
 //! | `esker worker` | `supervisor`, `process_pool`, `process`, `filter` |
 
@@ -22,6 +25,7 @@
 )]
 
 mod backlog;
+mod consumer_requests;
 mod consumers;
 mod enqueue;
 mod failures;
@@ -32,7 +36,7 @@ mod locks;
 mod managing;
 mod messages;
 mod options;
-mod outbox;
+
 #[cfg(unix)]
 mod process;
 #[cfg(unix)]
@@ -40,6 +44,7 @@ mod process_pool;
 mod requests;
 mod run;
 mod schedules;
+mod session;
 mod setup;
 mod status;
 #[cfg(unix)]
@@ -47,8 +52,9 @@ mod stdio;
 mod streams;
 #[cfg(unix)]
 mod supervisor;
+mod write_buffer;
 
-pub use crate::requests::serve;
+pub use crate::session::serve;
 #[cfg(unix)]
 pub use crate::{filter::QueueFilter, process::Launch, supervisor::Supervisor};
 

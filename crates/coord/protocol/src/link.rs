@@ -2,17 +2,12 @@
 //!
 //! Each line is a tag, a space and a JSON message. The tag names a run (`j7`) or a request (`r7`).
 //!
-//! - Sending never waits. Lines collect in an `Outbox`, and [`Link::write`] writes them in order.
+//! - Sending never waits. Lines collect in a [`WriteBuffer`], and [`Link::write`] writes them in order.
 //! - After a line with the tag `d7`, the next answer of `r7` is *direct*: it goes to a second output, on which the
 //!   calling thread waits (WORK-81).
 //! - A run stays open until the program sends its last message or ends, even after Esker has cancelled the run. An
 //!   open run keeps its slot, so a program that is still cleaning up gets no extra job.
 //! - A malformed or oversized line fails only its own run or request.
-//!
-//! The *program* is the app's process. It sends *requests*, such as `enqueue`. Esker sends it *runs*: each is one
-//! attempt of a job, or one batch of a consumer. A *slot* is the capacity for one running job, and the *dispatcher*
-//! claims jobs for the free slots. A program *retires* by asking to be replaced, and exits once it is no longer in
-//! use.
 
 use std::{
     collections::HashMap,
@@ -33,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     backlog::{Backlog, Charge},
     messages::{CancelReason, Hello, Outgoing, Request, RunMessage, to_json},
-    outbox::Outbox,
+    write_buffer::WriteBuffer,
 };
 
 /// The longest line from a program, without its line feed.
@@ -45,14 +40,12 @@ const MAX_LARGE_READS: usize = 8;
 /// The time in which a program must end a run that was cancelled.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The first letter of a run's tag.
-const RUN_PREFIX: char = 'j';
+const RUN_TAG_PREFIX: char = 'j';
 
-/// The first letter of a request's tag.
-const REQUEST_PREFIX: char = 'r';
+const REQUEST_TAG_PREFIX: char = 'r';
 
 /// The first letter of a request's tag, if its next answer is to be direct.
-const DIRECT_PREFIX: char = 'd';
+const DIRECT_TAG_PREFIX: char = 'd';
 
 /// A message, or what is wrong with it.
 pub(super) type Parsed<T> = Result<T, String>;
@@ -86,11 +79,10 @@ impl Default for LargeReads {
 /// The connection to a program.
 #[derive(Default)]
 pub(crate) struct Link {
-    outbox: Outbox,
+    output_buffer: WriteBuffer,
     /// The direct answers, if there is an output for them.
-    direct_outbox: Option<Outbox>,
-    /// The request whose next answer is direct.
-    direct_request: Mutex<Option<u64>>,
+    direct_buffer: Option<WriteBuffer>,
+    next_direct_request: Mutex<Option<u64>>,
     backlog: Backlog,
     large_reads: LargeReads,
     runs: Mutex<RunTable>,
@@ -110,10 +102,15 @@ pub(crate) struct Link {
 
 #[derive(Default)]
 struct RunTable {
-    /// The number of the newest run.
-    last: u64,
-    /// The runs that the program has not ended, each with the guard that was given to [`Link::open`].
-    open: HashMap<u64, (InboxSender, Box<dyn Send>)>,
+    last_number: u64,
+    /// The runs that the program has not ended, by their numbers.
+    open: HashMap<u64, OpenRun>,
+}
+
+struct OpenRun {
+    inbox: InboxSender,
+    /// See [`Link::open`].
+    _guard: Box<dyn Send>,
 }
 
 /// The action to take if a program ignores the cancellation of a run.
@@ -136,18 +133,18 @@ impl Link {
     /// A link whose direct answers are written by [`write_direct`](Self::write_direct).
     pub(super) fn with_direct_answers() -> Self {
         Self {
-            direct_outbox: Some(Outbox::default()),
+            direct_buffer: Some(WriteBuffer::default()),
             ..Self::default()
         }
     }
 
     pub(super) fn has_direct_answers(&self) -> bool {
-        self.direct_outbox.is_some()
+        self.direct_buffer.is_some()
     }
 
     /// Returns `true` if a thread of the program waits for a direct answer to this request.
     pub(super) fn awaits_direct_answer(&self, request: u64) -> bool {
-        *self.direct_request.lock() == Some(request)
+        *self.next_direct_request.lock() == Some(request)
     }
 
     /// Returns a guard that delays the program's retirement.
@@ -190,16 +187,22 @@ impl Link {
         let (sender, inbox) = mpsc::unbounded_channel();
 
         let mut runs = self.runs.lock();
-        runs.last += 1;
-        let run = runs.last;
+        runs.last_number += 1;
+        let run_number = runs.last_number;
         // If the program has ended, the sender is dropped instead, so the inbox is closed from the start.
         if self.ending().is_none() {
-            runs.open.insert(run, (sender, Box::new(guard)));
+            runs.open.insert(
+                run_number,
+                OpenRun {
+                    inbox: sender,
+                    _guard: Box::new(guard),
+                },
+            );
         }
 
         let channel = RunChannel {
             link: Arc::clone(self),
-            run,
+            run_number,
             on_hang,
             is_cancelled: OnceLock::new(),
         };
@@ -209,24 +212,24 @@ impl Link {
     /// Sends a reply to the request with this number.
     pub(super) fn answer(&self, request: u64, message: &Outgoing<'_>, size: AnswerSize) {
         let is_direct = self
-            .direct_request
+            .next_direct_request
             .lock()
             .take_if(|tag| *tag == request)
             .is_some();
-        let outbox = self
-            .direct_outbox
+        let output_buffer = self
+            .direct_buffer
             .as_ref()
             .filter(|_| is_direct)
-            .unwrap_or(&self.outbox);
+            .unwrap_or(&self.output_buffer);
         let backlog = (size == AnswerSize::Small).then_some(&self.backlog);
-        outbox.push(REQUEST_PREFIX, request, message, backlog);
+        output_buffer.push(REQUEST_TAG_PREFIX, request, message, backlog);
     }
 
     /// Waits until the program has read enough for another large message.
     pub(super) async fn room(&self) {
-        self.outbox.room().await;
-        if let Some(outbox) = &self.direct_outbox {
-            outbox.room().await;
+        self.output_buffer.room().await;
+        if let Some(output_buffer) = &self.direct_buffer {
+            output_buffer.room().await;
         }
     }
 
@@ -275,21 +278,23 @@ impl Link {
 
         while let Ok(true) = read_line(&mut input, &mut line).await {
             match split_tag(&line) {
-                Some((RUN_PREFIX, run, body)) => self.deliver(run, parse(&line, body)),
-                Some((letter @ (REQUEST_PREFIX | DIRECT_PREFIX), tag, body)) => match parse(&line, body) {
-                    // Handle `retire` immediately, so that this process gets no further job.
-                    Ok(Request::Retire {}) => {
-                        self.stop_taking_jobs();
-                        self.is_retiring.cancel();
-                    }
-                    request => {
-                        if letter == DIRECT_PREFIX {
-                            *self.direct_request.lock() = Some(tag);
+                Some((RUN_TAG_PREFIX, run_number, body)) => self.deliver(run_number, parse(&line, body)),
+                Some((letter @ (REQUEST_TAG_PREFIX | DIRECT_TAG_PREFIX), tag, body)) => {
+                    match parse(&line, body) {
+                        // Handle `retire` immediately, so that this process gets no further job.
+                        Ok(Request::Retire {}) => {
+                            self.stop_taking_jobs();
+                            self.is_retiring.cancel();
                         }
-                        let charge = self.backlog.charge(line.len());
-                        drop(requests.send(Incoming { tag, request, charge }).await);
+                        request => {
+                            if letter == DIRECT_TAG_PREFIX {
+                                *self.next_direct_request.lock() = Some(tag);
+                            }
+                            let charge = self.backlog.charge(line.len());
+                            drop(requests.send(Incoming { tag, request, charge }).await);
+                        }
                     }
-                },
+                }
                 _ => self.report_untagged(&line),
             }
 
@@ -302,26 +307,26 @@ impl Link {
 
     /// Writes until the link is closed.
     pub(super) async fn write(&self, output: impl AsyncWrite + Unpin) {
-        self.outbox.write(output, &self.is_closed).await;
+        self.output_buffer.write(output, &self.is_closed).await;
     }
 
     /// Writes the direct answers until the link is closed.
     pub(super) async fn write_direct(&self, output: impl AsyncWrite + Unpin) {
-        if let Some(outbox) = &self.direct_outbox {
-            outbox.write(output, &self.is_closed).await;
+        if let Some(output_buffer) = &self.direct_buffer {
+            output_buffer.write(output, &self.is_closed).await;
         }
     }
 
     /// Passes a message to the inbox of its run, and closes the run after its last message.
-    fn deliver(&self, run: u64, message: Parsed<RunMessage>) {
+    fn deliver(&self, run_number: u64, message: Parsed<RunMessage>) {
         let is_end = message.as_ref().is_ok_and(RunMessage::is_end);
 
         let mut runs = self.runs.lock();
-        if let Some((inbox, _)) = runs.open.get(&run) {
+        if let Some(OpenRun { inbox, .. }) = runs.open.get(&run_number) {
             let _cancelled = inbox.send(message);
         }
         if is_end {
-            runs.open.remove(&run);
+            runs.open.remove(&run_number);
         }
     }
 
@@ -333,7 +338,7 @@ impl Link {
             .and_then(|runs| runs.open.keys().next().copied());
 
         match only_run {
-            Some(run) => self.deliver(run, Err(format!("the line has no tag: {start}"))),
+            Some(run_number) => self.deliver(run_number, Err(format!("the line has no tag: {start}"))),
             None => tracing::warn!(start, "a program has sent a line without a tag"),
         }
     }
@@ -342,31 +347,33 @@ impl Link {
 /// One run on a link.
 pub(super) struct RunChannel {
     pub(super) link: Arc<Link>,
-    pub(super) run: u64,
+    pub(super) run_number: u64,
     on_hang: OnHang,
     /// Set by the first `cancel`, so that the message is sent only once.
     is_cancelled: OnceLock<()>,
 }
 
 impl RunChannel {
-    pub(super) fn tag(run: u64) -> String {
-        format!("{RUN_PREFIX}{run}")
+    pub(super) fn tag(run_number: u64) -> String {
+        format!("{RUN_TAG_PREFIX}{run_number}")
     }
 
     pub(super) fn send(&self, message: &Outgoing<'_>) {
-        self.link.outbox.push(RUN_PREFIX, self.run, message, None);
+        self.link
+            .output_buffer
+            .push(RUN_TAG_PREFIX, self.run_number, message, None);
     }
 
     /// Ends a run that the program has not heard of.
     pub(super) fn discard(self) {
-        self.link.runs.lock().open.remove(&self.run);
+        self.link.runs.lock().open.remove(&self.run_number);
     }
 
     /// Cancels the run, unless the program has ended it.
     pub(super) fn cancel(&self, reason: impl FnOnce() -> CancelReason) {
         let link = Arc::clone(&self.link);
-        let run = self.run;
-        let is_open = move |link: &Link| link.runs.lock().open.contains_key(&run);
+        let run_number = self.run_number;
+        let is_open = move |link: &Link| link.runs.lock().open.contains_key(&run_number);
 
         if is_open(&link) && self.is_cancelled.set(()).is_ok() {
             self.send(&Outgoing::Cancel { reason: reason() });
@@ -445,7 +452,7 @@ mod tests {
     };
 
     use super::{AnswerSize, Link, Outgoing};
-    use crate::outbox::MAX_UNSENT_BYTES;
+    use crate::write_buffer::MAX_UNSENT_BYTES;
 
     const MIB: usize = 1 << 20;
 
@@ -515,7 +522,7 @@ mod tests {
         let reader = async |tag| {
             link.room().await;
             link.answer(tag, &Outgoing::Error { text: text.clone() }, AnswerSize::Large);
-            link.outbox.unsent_bytes() / text.len()
+            link.output_buffer.unsent_bytes() / text.len()
         };
         let reading = async {
             let copies = join_all((0..12).map(reader)).await;

@@ -1,8 +1,6 @@
 //! Holds locks for a program (WORK-05, WORK-46).
 //!
-//! The *program* is an app in another language. Its `lock` request stays open while it holds the lock, and Esker
-//! renews the lock meanwhile. A *fence* is a number that increases with each acquisition, so that stale writes can be
-//! rejected.
+//! A `lock` request stays open while the program holds the lock, and Esker renews the lock meanwhile.
 
 use std::time::Duration;
 
@@ -13,26 +11,22 @@ use tokio_util::sync::CancellationToken;
 use super::{
     messages::{Json, to_json},
     options::duration,
-    requests::Session,
+    session::Session,
 };
 
 impl Session<'_> {
     /// Acquires a lock, replies with its fence, and holds it until the request is closed. The last reply
     /// says whether the lock was held throughout, or is `null` if it was not acquired.
-    ///
-    /// `tag` identifies the request, `ttl` is the lock's lifetime without a renewal, and `seconds` limits the wait
-    /// for the lock. `closed` is cancelled when the program closes the request or ends. The return value is the last
-    /// reply.
     pub(super) async fn hold_lock(
         &self,
         tag: u64,
         name: &str,
         ttl: Duration,
-        seconds: Option<f64>,
+        max_wait_s: Option<f64>,
         closed: &CancellationToken,
     ) -> anyhow::Result<Json> {
         let request = GuardRequest::new(self.store, Name::new(name)?, None, ttl)?;
-        let Some(lock) = acquire(request, seconds.map_or(Duration::MAX, duration), closed).await? else {
+        let Some(lock) = acquire(request, max_wait_s.map_or(Duration::MAX, duration), closed).await? else {
             return Ok(to_json(&()));
         };
 
@@ -57,7 +51,6 @@ async fn acquire(
     if limit.is_zero() {
         return request.take_if_free().await;
     }
-    // If the lock is taken, this joins the line of its waiters.
     if let Some(lock) = request.take_or_join().await? {
         return Ok(Some(lock));
     }

@@ -1,6 +1,4 @@
 //! The requests with which an app finds and lists its jobs (WORK-39, WORK-40, WORK-71).
-//!
-//! An app in another language sends these as JSON over the worker protocol.
 
 use anyhow::Context as _;
 use esker_coord_runtime::{JobCounts, JobList, JobQuery, Outbox, Store};

@@ -1,17 +1,10 @@
-//! The messages between Esker and a *program*: an app's process in another language, which runs the job handlers.
+//! The messages between Esker and a program. `docs/reference/protocol.md` has the details.
 //!
-//! Each message is one line: a *tag*, which identifies a request or a run, and a JSON object. Values pass through as
-//! text, so that large numbers stay exact. Durations are in seconds. `docs/reference/protocol.md` has the details.
+//! Each message is one line: a tag and a JSON object. Values pass through as text, so that large numbers stay exact.
+//! Durations are in seconds.
 //!
-//! - The program sends *requests* (`Request`), such as to enqueue a job.
-//! - Esker starts *runs* in the program (`Outgoing`). A run is one attempt of a job, or one batch of events for a
-//!   *consumer*, which is a named reader of a stream with a saved offset.
-//! - During a run, the program sends `RunMessage`s. Some are *calls*: each has a new number `call`, and gets one
-//!   `answer`.
-//!
-//! A *step* is a named part of a job whose result is saved, so that later attempts skip it. Steps are retried one by
-//! one. A job that only waits is *suspended*: its run ends, and a later run repeats the
-//! handler with the saved steps. A *claim* is a worker's temporary hold on a job.
+//! The program sends [`Request`]s, and [`RunMessage`]s about its runs. Some of the latter are calls: each has a new
+//! number `call`, and gets one `answer`. Esker sends [`Outgoing`] messages.
 
 use std::num::NonZeroU16;
 
@@ -20,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::{
-    consumers::{AdvanceOffset, PauseConsumer, Seek},
+    consumer_requests::{AdvanceOffset, PauseConsumer, Seek},
     enqueue::{Batch, SingleJob},
     failures::FailedMessage,
     managing::{Find, ListJobs, QueueJobs},
@@ -81,8 +74,8 @@ pub(super) enum RunMessage {
     Save { call: u64, value: Json },
     /// Asks for a step's saved value without running the step.
     Saved { call: u64, name: String },
-    /// Asks whether to run the new code of a *patch*, a named change of the handler. The answer is false for a job
-    /// that passed this point before the patch existed.
+    /// Asks whether to run the new code of a patch. The answer is false for a job that passed this point before the
+    /// patch existed.
     Patched { call: u64, name: String },
     /// Takes the place of `Patched` in a handler from which the patch's old code was removed.
     RetirePatch { call: u64, name: String },

@@ -18,7 +18,7 @@ pub(super) fn duration(seconds: f64) -> Duration {
     Duration::try_from_secs_f64(seconds.max(0.0)).unwrap_or(Duration::MAX)
 }
 
-/// A queue whose jobs the program handles, or a consumer (a named reader of a stream) whose batches it handles.
+/// A queue whose jobs the program handles, or a consumer whose batches it handles.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct QueueSpec {

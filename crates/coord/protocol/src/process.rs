@@ -4,9 +4,6 @@
 //! the process. A process that has ignored the cancellation of a run is killed at once.
 //!
 //! However a process ends, its [`Link`] ends too, so no run waits for a process that is gone.
-//!
-//! The process runs the app's code (the *program*), and the `Link` is Esker's connection to it. A *run* is one
-//! attempt of a job. A `Session` handles the program's requests.
 
 use std::{
     ffi::OsString,
@@ -36,7 +33,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     link::{Link, Parsed},
     messages::Hello,
-    requests::Session,
+    session::Session,
 };
 use crate::WORKER;
 
@@ -177,9 +174,7 @@ async fn serve_child(
         cleanup = &mut serving => cleanup,
         _ = program.wait() => None,
         () = shutdown.cancelled() => None,
-        // The program has not ended a cancelled run in time.
         () = link.is_stuck.cancelled() => None,
-        // The program has asked to be replaced, and is no longer in use.
         () = link.retired() => None,
     };
 

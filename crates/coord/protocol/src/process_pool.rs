@@ -1,14 +1,7 @@
 //! A worker's child processes for one kind of queue, or for some consumers.
 //!
-//! The *supervisor* (`esker worker`) starts processes of the user's program, and talks to each over a `Link`. A
-//! `QueueKind` says how the program runs a queue's jobs: on an event loop, on threads, or alone in a process
-//! (`Blocking`).
-//!
-//! Each kind has one pool and one *dispatcher*, which claims jobs from the store and assigns them to *executors*. Each
-//! process of the pool is one executor (WORK-11). A process *retires* by asking to be replaced.
-//!
-//! A *consumer* handles a stream's events in batches. A `QueueSpec` declares either a queue or a consumer. A pool for
-//! consumers has one process, and no dispatcher.
+//! Each [`QueueKind`] has one pool and one dispatcher, and each process of the pool is one of its executors (WORK-11).
+//! A pool for consumers has one process, and no dispatcher.
 
 use std::{
     cell::{Cell, RefCell},
@@ -43,7 +36,6 @@ pub(super) struct ProcessPool {
     executors: Arc<Executors>,
     /// The processes that have started. Some may no longer take jobs.
     started: RefCell<BTreeMap<ExecutorId, Arc<Link>>>,
-    /// Notified whenever a process is added to `started`.
     has_started: Notify,
 }
 

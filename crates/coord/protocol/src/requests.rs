@@ -1,317 +1,42 @@
-//! Handles a program's requests: jobs, streams, notifications and locks (WORK-05), and the test clock
-//! (WORK-06).
+//! Carries out a program's requests: jobs, streams, notifications and locks (WORK-05), and the test clock (WORK-06).
 //!
-//! - A program's requests run concurrently, so their replies can come in any order.
-//! - A request is open until its last reply. A lock, a listener and a subscription reply several times, until the
-//!   program sends `close` with their tag.
-//! - When the program ends, all of its open requests are closed, which releases its locks.
-//!
-//! The *program* is an app in another language, and the `Link` is the connection to it. A *tag* is the number that
-//! the program gives a request, and that each reply repeats.
-//!
-//! Two commands serve programs:
-//!
-//! - `esker connect` serves the program that has started it, and needs no greeting. It calls the function `serve`.
-//! - `esker worker` serves programs that run jobs, and that it has started or that have started it. Such a program
-//!   must first send `hello`, which says what it can run. The worker handles that request, and this module the rest.
-//!
-//! The store has *queues* of jobs, and *streams*: logs of events, each at an *offset*. A *consumer* is a named reader
-//! of a stream, which saves its offset. A *subscription* follows a stream, and sends the next events whenever the
-//! program asks for `more`. A *run* is the program's handling of one attempt of a job, or of one batch of a consumer's
-//! events.
+//! In the methods of each topic, `tag` identifies the request, `closed` is cancelled when the program closes the
+//! request or ends, and the return value is the last reply.
 
-use std::{cell::Cell, collections::HashMap, pin::pin, rc::Rc, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use anyhow::Context as _;
-use esker_coord_runtime::{Attempt, Clock, JobPage, Queue, SettingsChange, Store};
+use esker_coord_runtime::{Attempt, JobPage, Queue, SettingsChange};
 use esker_coord_runtime::{Observers, fire_due_schedules, work_ready_observed};
-use esker_db_api::allow_blocking;
-use futures_util::{
-    StreamExt as _,
-    future::{Either, LocalBoxFuture},
-    stream::FuturesUnordered,
-};
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    sync::{Notify, mpsc, oneshot},
-    time::timeout,
-};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::{
     consumers::{BatchForwarder, consumers_of},
     failures::{FailureReport, ReportSender, WorkerObserver},
-    link::{AnswerSize, Incoming, Link, OnHang, Parsed},
-    messages::{Hello, Json, Outgoing, Request, to_json},
+    link::OnHang,
+    messages::{Json, Request, to_json},
     options::{QueueSpec, ceil_seconds, duration},
     run::Forwarder,
     schedules::{self, ListedSchedule},
+    session::Session,
     setup::{declare, remove_undeclared},
-    status::{outcome, status},
+    status::{StatusExtras, outcome, status},
 };
 
-/// The most requests that a program may have open, apart from its subscriptions.
-const MAX_REQUESTS: usize = 10_000;
-
-/// The most open subscriptions. They have their own limit, so that a program with many readers of streams can still
-/// make other requests.
-const MAX_SUBSCRIPTIONS: usize = 100_000;
-
-/// The time that open requests have to finish after their program has ended.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// One program, and the store that it uses.
-pub(crate) struct Session<'a> {
-    pub(crate) store: &'a Store,
-    pub(crate) link: &'a Arc<Link>,
-    /// The store's clock, if a test moves it.
-    pub(crate) clock: Option<&'a Clock>,
-    /// True if the thread runs no jobs and serves no other program.
-    pub(crate) has_own_thread: bool,
-}
-
-impl Request {
-    /// Returns `true` if the request may stay open until the program sends another line, so that it must not keep Esker
-    /// from reading. Such a request holds only names.
-    fn awaits_program(&self) -> bool {
-        matches!(
-            self,
-            Self::Lock { .. } | Self::Listen { .. } | Self::Read(_) | Self::RunReady { .. }
-        )
-    }
-
-    /// Returns `true` if the answer may have stored data, such as payloads or results.
-    fn has_large_answer(&self) -> bool {
-        matches!(
-            self,
-            Self::Jobs(_)
-                | Self::ListJobs(_)
-                | Self::Outcome { .. }
-                | Self::Status { .. }
-                | Self::GetSchedule { .. }
-                | Self::ListSchedules(_)
-                | Self::Read(_)
-        )
-    }
-
-    /// Returns `true` if each answer takes one short commit (DB-80).
-    fn is_short_write(&self) -> bool {
-        matches!(
-            self,
-            Self::Enqueue(_)
-                | Self::EnqueueOrFind(_)
-                | Self::Publish { .. }
-                | Self::Notify { .. }
-                | Self::Lock { .. }
-                | Self::Signal { .. }
-                | Self::Send { .. }
-                | Self::SaveOffset { .. }
-                | Self::AdvanceOffset(_)
-        )
-    }
-}
-
-/// Serves a program on standard input and output until it closes its side. `clock` is the store's clock, if a test
-/// moves it.
-#[inline(never)]
-pub fn serve<'a>(store: &'a Store, clock: Option<&'a Clock>) -> LocalBoxFuture<'a, ()> {
-    Box::pin(async move {
-        let session = |link| Session {
-            store,
-            link,
-            clock,
-            has_own_thread: true,
-        };
-
-        // Non-blocking pipes and sockets need no threads of their own. Dropping `_restore` makes them blocking again.
-        #[cfg(unix)]
-        let direct_link = Arc::new(Link::with_direct_answers());
-        let link = Arc::new(Link::default());
-        #[cfg(unix)]
-        if super::stdio::can_be_nonblocking()
-            && let Ok((input, output, _restore)) = super::stdio::nonblocking()
-        {
-            return match super::stdio::reverse_of_input() {
-                Some(direct_output) => {
-                    let session = session(&direct_link);
-                    tokio::join!(biased; session.serve(input, output, None), direct_link.write_direct(direct_output)).0
-                }
-                None => session(&link).serve(input, output, None).await,
-            };
-        }
-        session(&link)
-            .serve(tokio::io::stdin(), tokio::io::stdout(), None)
-            .await;
-    })
-}
-
 impl Session<'_> {
-    /// Serves a program that has started Esker, until it closes its side. `take_requests` explains `hello_sender`.
-    pub(super) async fn serve(
-        &self,
-        input: impl AsyncRead + Unpin,
-        output: impl AsyncWrite + Unpin,
-        hello_sender: Option<oneshot::Sender<Parsed<Hello>>>,
-    ) {
-        let answering = async {
-            let cleanup = self.take_requests(input, hello_sender).await;
-            self.link.end("it has closed its connection".to_owned());
-            cleanup.await;
-            self.link.close();
-        };
-        tokio::join!(biased; answering, self.link.write(output));
-    }
-
-    /// Handles requests until the program closes its side or the link ends.
-    ///
-    /// Under `esker worker`, `hello_sender` gets the program's first request, parsed as `hello`, or else an error.
-    /// Under `esker connect`, it is `None`.
-    ///
-    /// Returns a future that finishes the open requests, which releases the program's locks.
-    pub(super) async fn take_requests(
-        &self,
-        input: impl AsyncRead + Unpin,
-        mut hello_sender: Option<oneshot::Sender<Parsed<Hello>>>,
-    ) -> impl Future<Output = ()> {
-        let (sender, mut requests) = mpsc::channel(64);
-        // The open requests. Each future resolves to its tag after its last reply.
-        let mut open = FuturesUnordered::new();
-        // Each open request has a token, which `close` cancels. A subscription also has a signal for `more`.
-        let mut close_tokens = HashMap::<u64, CancellationToken>::new();
-        let mut subscriptions = HashMap::<u64, Arc<Notify>>::new();
-
-        let mut lines = pin!(async {
-            tokio::select! {
-                () = self.link.read(input, sender) => {}
-                _ = self.link.ended() => {}
-            }
-        });
-        let mut is_reading = true;
-        // With one open request, nothing else needs the thread: no other lock is renewed, and no reader waits.
-        let has_one_request = Rc::new(Cell::new(false));
-
-        loop {
-            has_one_request.set(close_tokens.len() == 1 && requests.is_empty());
-            let Incoming { tag, request, charge } = tokio::select! {
-                // The input has ended. The loop goes on until it has taken the requests that are still queued.
-                () = &mut lines, if is_reading => {
-                    is_reading = false;
-                    requests.close();
-                    continue;
-                }
-                Some(tag) = open.next() => {
-                    close_tokens.remove(&tag);
-                    subscriptions.remove(&tag);
-                    continue;
-                }
-                request = requests.recv() => match request {
-                    Some(request) => request,
-                    None => break,
-                },
-            };
-
-            if let Some(hello_sender) = hello_sender.take() {
-                let _stopped = hello_sender.send(request.and_then(|request| match request {
-                    Request::Hello(body) => Hello::parse(tag, &body),
-                    _ => Err("its first request is not `hello`".to_owned()),
-                }));
-                continue;
-            }
-
-            match request {
-                Ok(Request::Close {}) => match close_tokens.get(&tag) {
-                    Some(closed) => closed.cancel(),
-                    // The request has just ended, and its last answer has taken the usual way.
-                    None if self.link.awaits_direct_answer(tag) => self.reply(tag, Ok(to_json(&()))),
-                    None => {}
-                },
-                Ok(Request::More {}) => subscriptions.get(&tag).map_or((), |more| more.notify_one()),
-                Ok(_) if close_tokens.contains_key(&tag) => {
-                    self.reply(tag, Err(anyhow::anyhow!("this request is open already")));
-                }
-                Ok(Request::Subscribe(_)) if subscriptions.len() == MAX_SUBSCRIPTIONS => {
-                    self.reply(
-                        tag,
-                        Err(anyhow::anyhow!("{MAX_SUBSCRIPTIONS} subscriptions are open")),
-                    );
-                }
-                Ok(Request::Subscribe(request)) => {
-                    let closed = close_tokens.entry(tag).or_default().clone();
-                    let more = Arc::clone(subscriptions.entry(tag).or_default());
-                    open.push(Either::Left(async move {
-                        self.reply(tag, self.subscribe(tag, &request, &more, &closed).await);
-                        tag
-                    }));
-                }
-                // Every open request has a close token, so the difference counts those that are no subscriptions.
-                Ok(_) if close_tokens.len() - subscriptions.len() == MAX_REQUESTS => {
-                    self.reply(tag, Err(anyhow::anyhow!("{MAX_REQUESTS} requests are open")));
-                }
-                Ok(request) => {
-                    let closed = close_tokens.entry(tag).or_default().clone();
-                    let charge = (!request.awaits_program()).then_some(charge);
-                    let is_short = self.has_own_thread && request.is_short_write();
-                    let has_one_request = Rc::clone(&has_one_request);
-                    // This future is large, and would otherwise set the size of each subscription.
-                    open.push(Either::Right(Box::pin(async move {
-                        let may_block = || is_short && has_one_request.get();
-                        allow_blocking(may_block, pin!(self.answer(tag, request, &closed))).await;
-                        drop(charge);
-                        tag
-                    })));
-                }
-                Err(reason) => self.reply(tag, Err(anyhow::anyhow!(reason))),
-            }
-        }
-
-        // No more requests arrive, so close the open ones. `count` polls them all to their end.
-        has_one_request.set(false);
-        close_tokens.values().for_each(CancellationToken::cancel);
-        async move { drop(timeout(CLEANUP_TIMEOUT, open.count()).await) }
-    }
-
-    /// Carries out a request, and sends its last reply.
-    async fn answer(&self, tag: u64, request: Request, closed: &CancellationToken) {
-        let is_large = request.has_large_answer();
-        // A `read` may wait for events, and takes its turn only afterwards.
-        let takes_turn = is_large && !request.awaits_program();
-        let handling = pin!(self.handle(tag, request, closed));
-        let result = if takes_turn {
-            self.link.read_large(handling).await
-        } else {
-            handling.await
-        };
-
-        match result {
-            Ok(value) if is_large => self.reply_large(tag, value),
-            result => self.reply(tag, result),
-        }
-    }
-
-    /// Sends one small reply to the request with this tag.
-    pub(super) fn reply(&self, tag: u64, result: anyhow::Result<Json>) {
-        let message = result.map_or_else(
-            |error| Outgoing::Error {
-                text: format!("{error:#}"),
-            },
-            |value| Outgoing::Ok { value },
-        );
-        self.link.answer(tag, &message, AnswerSize::Small);
-    }
-
-    /// Sends a reply that has waited for room on the link.
-    pub(super) fn reply_large(&self, tag: u64, value: Json) {
-        self.link.answer(tag, &Outgoing::Ok { value }, AnswerSize::Large);
-    }
-
-    /// Returns the queue with this stored name. That may be the queue of an outbox, which holds deliveries to external
-    /// systems.
+    /// Returns the queue with this stored name, which may be that of an outbox.
     fn queue(&self, name: &str) -> Result<Queue, esker_coord_runtime::Error> {
         self.store.inspected_queue(name)
     }
 
-    /// Carries out a request, and returns its last reply. `closed` is cancelled when the program closes the request.
-    async fn handle(&self, tag: u64, request: Request, closed: &CancellationToken) -> anyhow::Result<Json> {
+    /// Carries out a request, and returns its last reply.
+    pub(super) async fn handle(
+        &self,
+        tag: u64,
+        request: Request,
+        closed: &CancellationToken,
+    ) -> anyhow::Result<Json> {
         let store = self.store;
         Ok(match request {
             Request::Enqueue(job) => to_json(&job.enqueue(store).await?),
@@ -322,7 +47,6 @@ impl Session<'_> {
             Request::ListJobs(listing) => to_json(&listing.page(store).await?),
             Request::Pause { queue } => self.set_paused(&queue, true).await?,
             Request::Resume { queue } => self.set_paused(&queue, false).await?,
-            // A redrive makes dead jobs pending again.
             Request::Redrive { queue, id, force } => to_json(&self.redrive(&queue, id, force).await?),
             Request::Outcome { queue, id, waiter } => to_json(&outcome(store, &queue, id, waiter).await?),
             Request::DeleteDead { queue, id } => to_json(&self.queue(&queue)?.delete_dead(id).await?),
@@ -343,9 +67,8 @@ impl Session<'_> {
                 id,
                 progress,
                 payload,
-            } => to_json(&status(&self.queue(&queue)?, id, progress, payload).await?),
+            } => to_json(&status(&self.queue(&queue)?, id, StatusExtras { progress, payload }).await?),
             Request::Cancel { queue, id, children } => to_json(&self.cancel(&queue, id, children).await?),
-            // `Signal` gives one value to a job's `wait` call. `Send` adds a value for its `receive` calls.
             Request::Signal {
                 queue,
                 id,
@@ -375,8 +98,8 @@ impl Session<'_> {
             Request::SavedOffset { stream, consumer } => {
                 to_json(&store.stream(&stream)?.get_offset(&consumer).await?)
             }
-            Request::PauseConsumer(pause) => to_json(&pause.run(store).await?),
-            Request::Seek(seek) => to_json(&seek.run(store).await?),
+            Request::PauseConsumer(pause) => to_json(&pause.apply(store).await?),
+            Request::Seek(seek) => to_json(&seek.apply(store).await?),
             Request::Rewind { stream, consumer } => to_json(&store.stream(&stream)?.rewind(&consumer).await?),
             Request::Skip {
                 stream,
@@ -398,7 +121,6 @@ impl Session<'_> {
                 self.hold_lock(tag, &name, duration(ttl), seconds, closed).await?
             }
             Request::AdvanceOffset(advance) => to_json(&advance.save(store).await?),
-            // Removes the stored entries, such as schedules, that the app's code no longer declares.
             Request::RemoveUndeclared { app, queues } => {
                 to_json(&remove_undeclared(store, app.as_deref(), &queues).await?)
             }
@@ -474,8 +196,6 @@ impl Session<'_> {
         let (queues, _) = declare(self.store, app, specs).await?;
 
         let (report_sender, mut reports) = ReportSender::channel();
-        // The forwarder sends a job to the program. `OnHang::Wait` leaves the program alive if it ignores a
-        // cancellation.
         let forwarder = Forwarder {
             store: self.store,
             reports: reports_failures.then_some(&report_sender),

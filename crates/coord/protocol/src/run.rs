@@ -1,17 +1,9 @@
 //! Forwards a job to a handler in another process, and carries out that handler's requests (WORK-03).
 //!
-//! The *program* is the app's process, in any language, and a `Link` is the connection to it. A *run* is the program's
-//! handling of one attempt of a job. For the Rust worker runtime, `Forwarder::forward` is the job's handler. It sends
-//! the job to the program, and then handles the program's messages until one ends the run.
+//! For the runtime, [`Forwarder::forward`] is the job's handler. It sends the job to the program, and then handles the
+//! program's messages until one ends the run. `run/calls.rs` answers the calls among them.
 //!
-//! A *call* is a numbered request of the program, such as `step` or `sleep`. It becomes the same method call on the
-//! job's [`Attempt`], and its value goes back as an *answer*. A *step* is a named part of a job whose result is saved.
-//! If a step has no saved result, Esker first sends the message `run`, and the program does the step's *work* and sends
-//! the outcome. Each step has its own attempts, apart from those of the job.
-//!
-//! The runtime's *sequencer* watches the calls on an `Attempt`. When the handler does nothing but wait, the job *falls
-//! asleep*: its run ends, and it gives up its *slot* (the capacity for one running job). A later run *replays* the
-//! saved steps. The sequencer cannot see into another process, so this file tells it through `Remote` when the program
+//! The runtime's sequencer cannot see into another process, so this file tells it through [`Remote`] when the program
 //! is busy.
 //!
 //! Invariants:
@@ -20,8 +12,9 @@
 //! - `forward` returns only after the program has ended the run, or the process is gone.
 //! - A message that breaks the protocol fails its own job, and no other.
 //!
-//! A program may ask for *reports* of failed runs. The `note_*` methods collect the details for such a report.
-//! `JobError::release` is not a failure: it gives the job back without using an attempt.
+//! The `note_*` methods collect the details for the report of a failed run.
+
+mod calls;
 
 use std::{
     cell::{Cell, RefCell},
@@ -32,17 +25,15 @@ use std::{
 };
 
 use esker_coord_runtime::{Attempt, JobError, Store};
-use esker_coord_runtime::{
-    JoinOptions, LockHold, Remote, ResultWait, StepAttempt, StepOutcome, StepPolicy, decline,
-};
+use esker_coord_runtime::{LockHold, Remote, ResultWait, StepOutcome, decline};
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
-use serde::Serialize;
+
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
     failures::{ReportSender, ReportedCause, RunObserver},
     link::{Link, OnHang, Parsed, RunChannel},
-    messages::{AttemptFields, CancelReason, Json, Keys, Outgoing, RunMessage, json_of, to_json},
+    messages::{CancelReason, Keys, Outgoing, RunMessage, json_of},
     options::{QueueSpec, ceil_seconds, duration},
 };
 
@@ -57,7 +48,6 @@ pub(super) struct Forwarder<'a> {
     pub(super) store: &'a Store,
     /// Receives the reports of failed runs, if the program has asked for them.
     pub(super) reports: Option<&'a ReportSender>,
-    /// Whether to kill a process that ignores the cancellation of a run.
     pub(super) on_hang: OnHang,
 }
 
@@ -87,7 +77,6 @@ impl Forwarder<'_> {
             attempt: job.attempts,
             max_attempts: job.options.max_attempts,
             created_at: job.created_at,
-            // The due time for which a schedule has enqueued the job, if one has.
             boundary: job.boundary,
             trace_context: job.trace_context.clone(),
             keys: Keys {
@@ -103,7 +92,7 @@ impl Forwarder<'_> {
             job,
             channel,
             observer,
-            answers: Cell::new(0),
+            answers_sent: Cell::new(0),
             is_busy: Cell::new(false),
             running_steps: RefCell::default(),
             result_waits: RefCell::default(),
@@ -169,15 +158,13 @@ type Calls<'r> = BTreeMap<u64, LocalBoxFuture<'r, Result<(), JobError>>>;
 struct ForwardedRun<'a> {
     store: &'a Store,
     job: &'a Attempt,
-    /// Sends this run's messages to the program.
     channel: RunChannel,
     /// Collects the details for a report of the run's failure, if the program takes reports.
     observer: Option<Arc<RunObserver>>,
-    /// The number of messages that `send_answer` has sent.
-    answers: Cell<u64>,
+    answers_sent: Cell<u64>,
     /// Set by each call and answer. Cleared when the program reports `idle` and has seen every answer.
     is_busy: Cell<bool>,
-    /// The steps whose work runs in the program, by call number. Each sender passes the outcome to `work`.
+    /// The steps whose work runs in the program, by call number.
     running_steps: RefCell<HashMap<u64, oneshot::Sender<StepOutcome>>>,
     /// The program's waits for the results of other jobs, by the queue and id of the awaited job. Each guard registers
     /// one wait until it is dropped, so that the worker notices if the jobs in all of its slots wait (CJ-44).
@@ -263,12 +250,11 @@ impl ForwardedRun<'_> {
             _ => (JobError::release(), None),
         };
 
-        // Record which step the error is about.
         if let Some(step) = step {
             error = Remote::about(error, &step);
         }
         let has_failed = error.text().is_some();
-        // If the job dies, this records which steps a redrive (an operator's retry of a dead job) must repeat.
+        // If the job dies, this records which steps a redrive must repeat.
         error = Remote::conclude(self.job, error).await;
 
         // Only a failure has a text. If `conclude` has dropped the text, an earlier redrive also covers this error,
@@ -345,14 +331,12 @@ impl ForwardedRun<'_> {
         match message {
             RunMessage::Idle { seen, awake, blocked } => {
                 // An answer that the program has not seen yet will give it more to do.
-                self.is_busy.set(seen != self.answers.get());
-                // With `awake`, the program has work beside its waits, so the job must not fall asleep yet.
+                self.is_busy.set(seen != self.answers_sent.get());
                 Remote::keep_awake(self.job, awake);
                 // `blocked` promises that no call follows before the next answer. Without it, the program may be doing
                 // I/O on the way to its next call, and a replay must wait for that call.
                 Remote::expect_hidden_work(self.job, !blocked);
             }
-            // The program says where its handler was at the timeout.
             RunMessage::Stuck { stack } => self.note_stack(&stack),
             RunMessage::Timeout { seconds } => self.job.set_timeout(duration(seconds)),
             RunMessage::Workflow { strict_replay } => {
@@ -363,12 +347,10 @@ impl ForwardedRun<'_> {
                 self.locks.borrow_mut().insert(name, hold);
             }
             RunMessage::Unlocked { name } => drop(self.locks.borrow_mut().remove(&name)),
-            // The handler is about to acknowledge the job, or to save a step, in its own transaction.
             RunMessage::AckInSql {} => Remote::leave_ack_to_process(self.job),
             RunMessage::SaveInSql {} => Remote::note_save_in(self.job),
             RunMessage::ResultWaitBegan { queue, id } => self.begin_result_wait(queue, id),
             RunMessage::ResultWaitEnded { queue, id } => self.end_result_wait(queue, id),
-            // The next two messages carry the outcome of a step's work.
             RunMessage::Save { call, value } => self.end_work(call, StepOutcome::Value(value))?,
             RunMessage::StepFailed {
                 call,
@@ -420,122 +402,6 @@ impl ForwardedRun<'_> {
         }
         Ok(None)
     }
-
-    /// Makes a call and returns its answer.
-    async fn answer_to(&self, call: u64, message: RunMessage) -> Result<Outgoing<'static>, JobError> {
-        let answer = match message {
-            RunMessage::Step {
-                name,
-                max_attempts,
-                backoff_base_s,
-                fail_on_crash,
-                under_lock,
-                ..
-            } => {
-                let policy = StepPolicy {
-                    max_attempts,
-                    backoff_base_s: backoff_base_s.map(ceil_seconds),
-                    fails_on_crash: fail_on_crash,
-                    is_outside_of_locks: !under_lock,
-                };
-                let work = |attempt| self.work(call, attempt).map(Ok);
-                Remote::step(self.job, &name, policy, work).await?.map(Some)
-            }
-            RunMessage::Join {
-                name,
-                seconds,
-                allow_dead,
-                ..
-            } => {
-                let options = JoinOptions::new()
-                    .timeout(seconds.map(duration))
-                    .allow_dead(allow_dead);
-                let joined = Remote::join(self.job, &name, options).await?;
-                joined.map(|counts| counts.as_ref().map(to_json))
-            }
-            message => Ok(self.call(message).await?),
-        };
-        Ok(match answer {
-            Ok(value) => Outgoing::Answer { call, value },
-            Err(error) => Outgoing::StepError { call, error },
-        })
-    }
-
-    /// Makes a call that has no saved error, and returns its value if it has one.
-    async fn call(&self, message: RunMessage) -> Result<Option<Json>, JobError> {
-        let job = self.job;
-        Ok(match message {
-            // Reads a step's saved result without running the step.
-            RunMessage::Saved { name, .. } => job.saved(&name).await?,
-            // A patch is a named change of the code, which applies unless the job had already passed this point.
-            // `RetirePatch` replaces the question once the old code is removed.
-            RunMessage::Patched { name, .. } => Some(to_json(&job.patched(&name).await?)),
-            RunMessage::RetirePatch { name, .. } => job.retire_patch(&name).await.map(|()| None)?,
-            RunMessage::Sleep { name, seconds, .. } => {
-                job.sleep(&name, duration(seconds)).await.map(|()| None)?
-            }
-            // Both wait for a value from outside the job. `Wait` takes one for each name, and `Receive` the next of
-            // several.
-            RunMessage::Wait { name, seconds, .. } => job.wait(&name, duration(seconds)).await?,
-            RunMessage::Receive { name, seconds, .. } => job.receive(&name, duration(seconds)).await?,
-            // `Spawn` enqueues child jobs, and `Children` reads their states.
-            RunMessage::Spawn {
-                name,
-                queue,
-                payloads,
-                options,
-                ..
-            } => {
-                let queue = self
-                    .store
-                    .inspected_queue(&queue)
-                    .map_err(|error| JobError::fail(error.report()))?;
-                let jobs: Result<Vec<_>, _> = payloads
-                    .iter()
-                    .map(|payload| options.job(payload.get().to_owned()))
-                    .collect();
-                job.spawn(&name, &queue, jobs.map_err(JobError::fail)?)
-                    .await
-                    .map(|()| None)?
-            }
-            RunMessage::Children { name, .. } => Some(children_to_json(&job.children(&name).await?)),
-            // Stores the job's progress. This is unrelated to the reports of failed runs.
-            RunMessage::Report { value, .. } => {
-                Some(to_json(&Remote::report_progress(job, value.get()).await?))
-            }
-            _ => unreachable!("only calls come here"),
-        })
-    }
-
-    /// Lets the program do the work of a step, and waits for the outcome.
-    async fn work(&self, call: u64, attempt: StepAttempt) -> StepOutcome {
-        let (sender, result) = oneshot::channel();
-        self.running_steps.borrow_mut().insert(call, sender);
-
-        let attempt = AttemptFields {
-            attempt: attempt.number,
-            max_attempts: attempt.max_attempts,
-            name: &attempt.stored_name,
-        };
-        self.send_answer(&Outgoing::Run { call, attempt });
-        result.await.expect("the sender is dropped only with its call")
-    }
-
-    /// Passes the outcome of a step's work to the call that waits for it in [`Self::work`].
-    fn end_work(&self, call: u64, outcome: StepOutcome) -> Result<(), JobError> {
-        let work = self.running_steps.borrow_mut().remove(&call);
-        let _dropped = work
-            .ok_or_else(|| protocol_error(format!("the call {call} is no step that runs")))?
-            .send(outcome);
-        Ok(())
-    }
-
-    /// Sends `run` or `answer`. The program counts both, and reports that count as `seen` in `idle`.
-    fn send_answer(&self, message: &Outgoing<'_>) {
-        self.answers.update(|answers| answers + 1);
-        self.is_busy.set(true);
-        self.channel.send(message);
-    }
 }
 
 impl Drop for ForwardedRun<'_> {
@@ -546,20 +412,4 @@ impl Drop for ForwardedRun<'_> {
 
 fn protocol_error(reason: impl std::fmt::Display) -> JobError {
     JobError::fail(format!("the worker's process broke the protocol: {reason}"))
-}
-
-fn children_to_json(all: &[esker_coord_runtime::Child]) -> Json {
-    #[derive(Serialize)]
-    struct Child {
-        id: i64,
-        state: &'static str,
-        result: Option<Json>,
-    }
-
-    let child = |child: &esker_coord_runtime::Child| Child {
-        id: child.id,
-        state: child.state(),
-        result: child.result_as().ok().flatten(),
-    };
-    to_json(&all.iter().map(child).collect::<Vec<_>>())
 }

@@ -1,8 +1,7 @@
 //! Stores what a program declares about its queues, and removes what it no longer declares (CD-06).
 //!
-//! The *program* is an app in another language, whose code declares the settings and schedules of its queues. The
-//! store records the app's name as the owner of each such *entry*, so that apps can share a store. Removing a
-//! setting is a separate step of a deployment.
+//! The store records the app's name as the owner of each setting and schedule, so that apps can share a store. Removing
+//! a setting is a separate step of a deployment.
 
 use anyhow::Context as _;
 use esker_coord_runtime::{AppCode, Declarations, Queue, Store};
@@ -21,7 +20,6 @@ pub(super) async fn declare<'s>(
     let declarations = Declarations::store(store, app, code_of(store, specs)?).await?;
     let mut queues = Vec::new();
     for spec in queue_specs(specs) {
-        // `inspected_queue` returns a handle for any queue's name, including that of an outbox.
         queues.push((spec, store.inspected_queue(&spec.name)?));
     }
 

@@ -1,4 +1,4 @@
-//! The replies to the worker protocol's requests `status` and `outcome`, with which an app in another language asks about one job.
+//! The replies to the requests `status` and `outcome`, which ask about one job.
 
 use esker_coord_runtime::{
     FailedAttempt, JobList, Queue, RESULT_STEP, Store, StoredOutcome, engine_of, stored_outcome,
@@ -24,19 +24,25 @@ pub(super) struct JobStatus {
     payload_json: Option<String>,
 }
 
+/// The optional fields of a [`JobStatus`] that a request asks for.
+#[derive(Clone, Copy)]
+pub(super) struct StatusExtras {
+    pub(super) progress: bool,
+    pub(super) payload: bool,
+}
+
 /// Returns `None` if the queue has no such job.
 pub(super) async fn status(
     queue: &Queue,
     id: i64,
-    with_progress: bool,
-    with_payload: bool,
+    wanted: StatusExtras,
 ) -> anyhow::Result<Option<JobStatus>> {
     let (engine, name) = engine_of(queue);
     let Some(details) = engine.job_details(name, id).await? else {
         return Ok(None);
     };
 
-    // A job's result is stored among its steps (its saved partial results), under a reserved name.
+    // A job's result is stored among its steps, under a reserved name.
     let steps = if details.list() == JobList::Done {
         queue.steps(id).await?
     } else {
@@ -63,10 +69,10 @@ pub(super) async fn status(
         progress: details
             .facts
             .progress
-            .filter(|_| with_progress)
+            .filter(|_| wanted.progress)
             .map(RawValue::from_string)
             .transpose()?,
-        payload_json: with_payload.then(|| text_of(&details.job.payload)).flatten(),
+        payload_json: wanted.payload.then(|| text_of(&details.job.payload)).flatten(),
     }))
 }
 

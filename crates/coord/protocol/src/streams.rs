@@ -1,8 +1,4 @@
 //! The requests that publish to streams, read and follow them, and listen to notifications (WORK-05, WORK-50).
-//!
-//! The *program* is an app in another language. A *consumer* is a named reader whose offset the store saves. To
-//! *trim* a stream is to delete its oldest events. In each handler, `tag` identifies the request, `closed` is
-//! cancelled when the program closes it, and the return value is the last reply.
 
 use std::{iter, time::Duration};
 
@@ -22,7 +18,7 @@ use super::link::Link;
 use super::{
     messages::{Json, json_of, text_of, to_json},
     options::duration,
-    requests::Session,
+    session::Session,
 };
 
 /// The payload bytes after which a subscription's batch ends. Thousands of readers may ask for one at once.
@@ -33,7 +29,7 @@ const OUTAGE_LIMIT: Duration = Duration::from_secs(30);
 
 /// The time for which a waiting `read` keeps its subscription after its answer. The subscribers of a stream share
 /// their reads of the database, and the program's next `read` need not set that up again.
-const LINGER: Duration = Duration::from_secs(1);
+const SUBSCRIPTION_LINGER: Duration = Duration::from_secs(1);
 
 /// An event whose payload travels as a string, so that a program can read the message even if its parser
 /// refuses the payload (WORK-53).
@@ -206,7 +202,7 @@ impl Read {
         // Keep the subscription for the next `read`, unless it has events left over.
         if next_buffered(&mut receiver).is_none() {
             tokio::spawn(async move {
-                sleep(LINGER).await;
+                sleep(SUBSCRIPTION_LINGER).await;
                 drop(receiver);
             });
         }

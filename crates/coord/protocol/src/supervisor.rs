@@ -10,13 +10,7 @@
 //! 3. The last failures are reported to the processes.
 //! 4. `shutdown` is cancelled, which tells the processes to exit.
 //!
-//! The *program* is the app's code, which each process runs. A *dispatcher* claims the jobs of a pool's queues and
-//! assigns each to a *slot*, the capacity of a process for one job. A *consumer* handles a stream's events in
-//! batches. With `Launch::Parent`, the app has started Esker, and its own process is the only one.
-//!
-//! A `Link` is the connection to one process, and a *run* is one attempt of a job in a process. A queue's *kind* says
-//! how its jobs run: `Shared` on an event loop beside other jobs, `Blocking` alone in a process, and `Threaded` on a
-//! pool of threads. If the program asks for *reports*, each failure is sent to one of its processes.
+//! With [`Launch::Parent`], the app has started Esker, and its own process is the only one.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -88,14 +82,12 @@ impl Supervisor<'_> {
     /// Starts the first process, and then runs four futures together: `keeping` keeps the pools full, `working` works
     /// on the queues, `retiring` waits for replaced processes to end, and `reporting` delivers the reports.
     async fn keep_working(&self) -> anyhow::Result<()> {
-        // This token tells the processes to exit, once the jobs have ended.
         let shutdown = CancellationToken::new();
         let starting = Process::start(self.launch, self.store, &shutdown);
         let Some((first, hello)) = self.stop.run_until_cancelled(starting).await.transpose()? else {
             return Ok(());
         };
 
-        // Each `QueueSpec` describes a queue or a consumer of the program.
         let specs = self.filter.select(&hello.queues)?;
         let pools = self.pools_for(&hello, &specs)?;
 
@@ -163,7 +155,6 @@ impl Supervisor<'_> {
             );
         }
 
-        // Each kind has a default number of processes, and a number of jobs that each process takes at a time.
         let kinds = [
             (QueueKind::Shared, 1, hello.capacity),
             (QueueKind::Blocking, BLOCKING_PROCESSES, 1),
@@ -185,7 +176,7 @@ impl Supervisor<'_> {
         Ok(kinds
             .into_iter()
             .filter(|(kind, ..)| specs.iter().any(|spec| spec.kind() == *kind))
-            .map(|(kind, processes, capacity)| {
+            .map(|(kind, default_processes, capacity)| {
                 let placement = match capacity {
                     _ if self.is_in_parent() => Placement::ParentProcess,
                     1 => Placement::SingleJobProcesses,
@@ -194,7 +185,7 @@ impl Supervisor<'_> {
                 let execution = Execution::in_processes(placement, Arc::clone(&group));
                 ProcessPool::new(
                     kind,
-                    self.processes.unwrap_or(processes),
+                    self.processes.unwrap_or(default_processes),
                     capacity.into(),
                     execution,
                 )
@@ -221,7 +212,6 @@ impl Supervisor<'_> {
             .iter()
             .map(|(spec, consumer)| self.consume(spec, consumer, pools, reports));
 
-        // Call `on_working` once every pool has a process.
         let announcing = async {
             for pool in pools {
                 self.stop.run_until_cancelled(pool.any_process()).await;
@@ -293,9 +283,8 @@ impl Supervisor<'_> {
                 }
                 forwarder.forward(spec, job, link).await
             };
-            // A slot names its *executor*, the process that the dispatcher has chosen. If that process takes no more
-            // jobs, the job is released to its queue. A job without a slot must run alone, because a process has
-            // crashed during its previous attempt (CJ-21).
+            // If the process that the dispatcher has chosen takes no more jobs, the job is released. A job without a
+            // slot must run alone, because a process has crashed during its previous attempt (CJ-21).
             match Remote::slot(job).map(|slot| slot.executor()) {
                 Some(executor) => forward(&pool.process(executor).ok_or_else(JobError::release)?).await,
                 None => Box::pin(self.run_in_extra_process(forward)).await,
@@ -332,7 +321,7 @@ impl Supervisor<'_> {
     /// Runs a job in a process of its own.
     async fn run_in_extra_process(
         &self,
-        run: impl AsyncFnOnce(&Arc<Link>) -> Result<(), JobError>,
+        forward: impl AsyncFnOnce(&Arc<Link>) -> Result<(), JobError>,
     ) -> Result<(), JobError> {
         let shutdown = CancellationToken::new();
         let mut process = match Process::start(self.launch, self.store, &shutdown).await {
@@ -346,7 +335,7 @@ impl Supervisor<'_> {
         };
 
         let link = Arc::clone(&process.link);
-        let result = process.during(run(&link)).await;
+        let result = process.during(forward(&link)).await;
         shutdown.cancel();
         process.ended().await;
         result
@@ -361,10 +350,10 @@ impl Supervisor<'_> {
         retire: mpsc::UnboundedSender<Process<'s>>,
         shutdown: &'s CancellationToken,
     ) -> anyhow::Result<()> {
-        let mut failures = 0;
+        let mut failed_starts = 0;
         loop {
             if let Some(mut process) = next.take() {
-                failures = 0;
+                failed_starts = 0;
                 let link = Arc::clone(&process.link);
                 // `serve` offers the process for jobs until it ends, hangs or asks to be replaced. `during` handles the
                 // process's messages meanwhile.
@@ -386,16 +375,18 @@ impl Supervisor<'_> {
 
             match Process::start(self.launch, self.store, shutdown).await {
                 Ok((process, _)) => next = Some(process),
-                Err(error) if failures + 1 == MAX_FAILED_STARTS => {
+                Err(error) if failed_starts + 1 == MAX_FAILED_STARTS => {
                     self.stop.cancel();
                     return Err(error);
                 }
                 Err(error) => {
-                    failures += 1;
+                    failed_starts += 1;
                     self.log_exit(&format!("{error:#}"), shutdown);
                     // The pause grows quadratically, from 0.2 to 3.2 seconds.
                     shutdown
-                        .run_until_cancelled(sleep(Duration::from_millis(200) * failures * failures))
+                        .run_until_cancelled(sleep(
+                            Duration::from_millis(200) * failed_starts * failed_starts,
+                        ))
                         .await;
                 }
             }

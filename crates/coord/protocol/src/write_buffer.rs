@@ -21,7 +21,7 @@ use super::{
 pub(super) const MAX_UNSENT_BYTES: usize = 4 << 20;
 
 #[derive(Default)]
-pub(super) struct Outbox {
+pub(super) struct WriteBuffer {
     unsent: Mutex<Unsent>,
     /// Wakes `write` when a line was added.
     has_unsent: Notify,
@@ -35,7 +35,7 @@ struct Unsent {
     charges: Vec<Charge>,
 }
 
-impl Outbox {
+impl WriteBuffer {
     /// Adds a line with this tag and message. With a backlog, the line is charged to it until it is written.
     pub(super) fn push(&self, letter: char, number: u64, message: &Outgoing<'_>, backlog: Option<&Backlog>) {
         let Unsent { lines, charges } = &mut *self.unsent.lock();

@@ -1,0 +1,287 @@
+//! Reads a program's requests, and keeps track of the open ones.
+//!
+//! - A program's requests run concurrently, so their replies can come in any order.
+//! - A request is open until its last reply. A lock, a listener and a subscription reply several times, until the
+//!   program sends `close` with their tag.
+//! - When the program ends, all of its open requests are closed, which releases its locks.
+//!
+//! Two commands serve programs:
+//!
+//! - `esker connect` serves the program that has started it, and needs no greeting. It calls [`serve`].
+//! - `esker worker` serves programs that run jobs, and that it has started or that have started it. Such a program must
+//!   first send `hello`, which says what it can run. The worker handles that request, and this module the rest.
+
+use std::{cell::Cell, collections::HashMap, pin::pin, rc::Rc, sync::Arc, time::Duration};
+
+use esker_coord_runtime::{Clock, Store};
+use esker_db_api::allow_blocking;
+use futures_util::{
+    StreamExt as _,
+    future::{Either, LocalBoxFuture},
+    stream::FuturesUnordered,
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    sync::{Notify, mpsc, oneshot},
+    time::timeout,
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    link::{AnswerSize, Incoming, Link, Parsed},
+    messages::{Hello, Json, Outgoing, Request, to_json},
+};
+
+/// The most requests that a program may have open, apart from its subscriptions.
+const MAX_REQUESTS: usize = 10_000;
+
+/// The most open subscriptions. They have their own limit, so that a program with many readers of streams can still
+/// make other requests.
+const MAX_SUBSCRIPTIONS: usize = 100_000;
+
+/// The time that open requests have to finish after their program has ended.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// One program, and the store that it uses.
+pub(crate) struct Session<'a> {
+    pub(crate) store: &'a Store,
+    pub(crate) link: &'a Arc<Link>,
+    /// The store's clock, if a test moves it.
+    pub(crate) clock: Option<&'a Clock>,
+    /// True if the thread runs no jobs and serves no other program.
+    pub(crate) has_own_thread: bool,
+}
+
+impl Request {
+    /// Returns `true` if the request may stay open until the program sends another line, so that it must not keep Esker
+    /// from reading. Such a request holds only names.
+    fn awaits_program(&self) -> bool {
+        matches!(
+            self,
+            Self::Lock { .. } | Self::Listen { .. } | Self::Read(_) | Self::RunReady { .. }
+        )
+    }
+
+    /// Returns `true` if the answer may have stored data, such as payloads or results.
+    fn has_large_answer(&self) -> bool {
+        matches!(
+            self,
+            Self::Jobs(_)
+                | Self::ListJobs(_)
+                | Self::Outcome { .. }
+                | Self::Status { .. }
+                | Self::GetSchedule { .. }
+                | Self::ListSchedules(_)
+                | Self::Read(_)
+        )
+    }
+
+    /// Returns `true` if each answer takes one short commit (DB-80).
+    fn is_short_write(&self) -> bool {
+        matches!(
+            self,
+            Self::Enqueue(_)
+                | Self::EnqueueOrFind(_)
+                | Self::Publish { .. }
+                | Self::Notify { .. }
+                | Self::Lock { .. }
+                | Self::Signal { .. }
+                | Self::Send { .. }
+                | Self::SaveOffset { .. }
+                | Self::AdvanceOffset(_)
+        )
+    }
+}
+
+/// Serves a program on standard input and output until it closes its side. `clock` is the store's clock, if a test
+/// moves it.
+#[inline(never)]
+pub fn serve<'a>(store: &'a Store, clock: Option<&'a Clock>) -> LocalBoxFuture<'a, ()> {
+    Box::pin(async move {
+        let session = |link| Session {
+            store,
+            link,
+            clock,
+            has_own_thread: true,
+        };
+
+        // Non-blocking pipes and sockets need no threads of their own. Dropping `_restore` makes them blocking again.
+        #[cfg(unix)]
+        let direct_link = Arc::new(Link::with_direct_answers());
+        let link = Arc::new(Link::default());
+        #[cfg(unix)]
+        if super::stdio::can_be_nonblocking()
+            && let Ok((input, output, _restore)) = super::stdio::nonblocking()
+        {
+            return match super::stdio::reverse_of_input() {
+                Some(direct_output) => {
+                    let session = session(&direct_link);
+                    tokio::join!(biased; session.serve(input, output, None), direct_link.write_direct(direct_output));
+                }
+                None => session(&link).serve(input, output, None).await,
+            };
+        }
+        session(&link)
+            .serve(tokio::io::stdin(), tokio::io::stdout(), None)
+            .await;
+    })
+}
+
+impl Session<'_> {
+    /// Serves a program that has started Esker, until it closes its side. `take_requests` explains `hello_sender`.
+    pub(super) async fn serve(
+        &self,
+        input: impl AsyncRead + Unpin,
+        output: impl AsyncWrite + Unpin,
+        hello_sender: Option<oneshot::Sender<Parsed<Hello>>>,
+    ) {
+        let answering = async {
+            let cleanup = self.take_requests(input, hello_sender).await;
+            self.link.end("it has closed its connection".to_owned());
+            cleanup.await;
+            self.link.close();
+        };
+        tokio::join!(biased; answering, self.link.write(output));
+    }
+
+    /// Handles requests until the program closes its side or the link ends.
+    ///
+    /// Under `esker worker`, `hello_sender` gets the program's first request, parsed as `hello`, or else an error.
+    /// Under `esker connect`, it is `None`.
+    ///
+    /// Returns a future that finishes the open requests, which releases the program's locks.
+    pub(super) async fn take_requests(
+        &self,
+        input: impl AsyncRead + Unpin,
+        mut hello_sender: Option<oneshot::Sender<Parsed<Hello>>>,
+    ) -> impl Future<Output = ()> {
+        let (sender, mut requests) = mpsc::channel(64);
+        // Each future resolves to its request's tag after its last reply.
+        let mut open_requests = FuturesUnordered::new();
+        // Each open request has a token, which `close` cancels. A subscription also has a signal for `more`.
+        let mut close_tokens = HashMap::<u64, CancellationToken>::new();
+        let mut subscriptions = HashMap::<u64, Arc<Notify>>::new();
+
+        let mut lines = pin!(async {
+            tokio::select! {
+                () = self.link.read(input, sender) => {}
+                _ = self.link.ended() => {}
+            }
+        });
+        let mut is_reading = true;
+        // With one open request, nothing else needs the thread: no other lock is renewed, and no reader waits.
+        let has_one_request = Rc::new(Cell::new(false));
+
+        loop {
+            has_one_request.set(close_tokens.len() == 1 && requests.is_empty());
+            let Incoming { tag, request, charge } = tokio::select! {
+                // The input has ended. The loop goes on until it has taken the requests that are still queued.
+                () = &mut lines, if is_reading => {
+                    is_reading = false;
+                    requests.close();
+                    continue;
+                }
+                Some(tag) = open_requests.next() => {
+                    close_tokens.remove(&tag);
+                    subscriptions.remove(&tag);
+                    continue;
+                }
+                request = requests.recv() => match request {
+                    Some(request) => request,
+                    None => break,
+                },
+            };
+
+            if let Some(hello_sender) = hello_sender.take() {
+                let _stopped = hello_sender.send(request.and_then(|request| match request {
+                    Request::Hello(body) => Hello::parse(tag, &body),
+                    _ => Err("its first request is not `hello`".to_owned()),
+                }));
+                continue;
+            }
+
+            match request {
+                Ok(Request::Close {}) => match close_tokens.get(&tag) {
+                    Some(closed) => closed.cancel(),
+                    // The request has just ended, and its last answer has taken the usual way.
+                    None if self.link.awaits_direct_answer(tag) => self.reply(tag, Ok(to_json(&()))),
+                    None => {}
+                },
+                Ok(Request::More {}) => subscriptions.get(&tag).map_or((), |more| more.notify_one()),
+                Ok(_) if close_tokens.contains_key(&tag) => {
+                    self.reply(tag, Err(anyhow::anyhow!("this request is open already")));
+                }
+                Ok(Request::Subscribe(_)) if subscriptions.len() == MAX_SUBSCRIPTIONS => {
+                    self.reply(
+                        tag,
+                        Err(anyhow::anyhow!("{MAX_SUBSCRIPTIONS} subscriptions are open")),
+                    );
+                }
+                Ok(Request::Subscribe(request)) => {
+                    let closed = close_tokens.entry(tag).or_default().clone();
+                    let more = Arc::clone(subscriptions.entry(tag).or_default());
+                    open_requests.push(Either::Left(async move {
+                        self.reply(tag, self.subscribe(tag, &request, &more, &closed).await);
+                        tag
+                    }));
+                }
+                Ok(_) if close_tokens.len() - subscriptions.len() == MAX_REQUESTS => {
+                    self.reply(tag, Err(anyhow::anyhow!("{MAX_REQUESTS} requests are open")));
+                }
+                Ok(request) => {
+                    let closed = close_tokens.entry(tag).or_default().clone();
+                    let charge = (!request.awaits_program()).then_some(charge);
+                    let is_short = self.has_own_thread && request.is_short_write();
+                    let has_one_request = Rc::clone(&has_one_request);
+                    // This future is large, and would otherwise set the size of each subscription.
+                    open_requests.push(Either::Right(Box::pin(async move {
+                        let may_block = || is_short && has_one_request.get();
+                        allow_blocking(may_block, pin!(self.answer(tag, request, &closed))).await;
+                        drop(charge);
+                        tag
+                    })));
+                }
+                Err(reason) => self.reply(tag, Err(anyhow::anyhow!(reason))),
+            }
+        }
+
+        // No more requests arrive, so close the open ones. `count` polls them all to their end.
+        has_one_request.set(false);
+        close_tokens.values().for_each(CancellationToken::cancel);
+        async move { drop(timeout(CLEANUP_TIMEOUT, open_requests.count()).await) }
+    }
+
+    /// Carries out a request, and sends its last reply.
+    async fn answer(&self, tag: u64, request: Request, closed: &CancellationToken) {
+        let is_large = request.has_large_answer();
+        // A `read` may wait for events, and takes its turn only afterwards.
+        let takes_turn = is_large && !request.awaits_program();
+        let handling = pin!(self.handle(tag, request, closed));
+        let result = if takes_turn {
+            self.link.read_large(handling).await
+        } else {
+            handling.await
+        };
+
+        match result {
+            Ok(value) if is_large => self.reply_large(tag, value),
+            result => self.reply(tag, result),
+        }
+    }
+
+    /// Sends one small reply to the request with this tag.
+    pub(super) fn reply(&self, tag: u64, result: anyhow::Result<Json>) {
+        let message = result.map_or_else(
+            |error| Outgoing::Error {
+                text: format!("{error:#}"),
+            },
+            |value| Outgoing::Ok { value },
+        );
+        self.link.answer(tag, &message, AnswerSize::Small);
+    }
+
+    /// Sends a reply that has waited for room on the link.
+    pub(super) fn reply_large(&self, tag: u64, value: Json) {
+        self.link.answer(tag, &Outgoing::Ok { value }, AnswerSize::Large);
+    }
+}
