@@ -46,8 +46,7 @@ pub struct SqliteEngine {
     pub(crate) database: Database,
     pub(crate) clock: Clock,
     read_budget: Duration,
-    /// The queues that probably have more jobs, so that a claim need not check with a read first.
-    pub(crate) busy: BusyQueues,
+    pub(crate) busy_queues: BusyQueues,
 }
 
 impl SqliteEngine {
@@ -71,7 +70,7 @@ impl SqliteEngine {
             database,
             clock,
             read_budget,
-            busy: BusyQueues::default(),
+            busy_queues: BusyQueues::default(),
         }
     }
 

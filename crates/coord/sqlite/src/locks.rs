@@ -2,12 +2,10 @@
 //!
 //! A release only clears the owner. The row stays, so that the next holder gets a greater fence.
 //!
-//! A *fence* is a number that increases with each acquisition, so that stale writes can be rejected. A holder also
-//! identifies itself by its fence when it renews or releases the lock. `line` has the queue of waiters.
+//! A holder identifies itself by its fence when it renews or releases the lock. `line.rs` has the queue of waiters.
 //!
-//! Times are unix seconds. If the clock is set back, a stored expiry can lie much more than the lock's `ttl` ahead.
-//! The next attempt on the lock then *cuts* the expiry to `now + ttl` (CX-14). A *wake* tells the listeners of a
-//! channel to read the store again.
+//! If the clock is set back, a stored expiry can lie much more than the lock's `ttl` ahead. The next attempt on the
+//! lock then *cuts* the expiry to `now + ttl` (CX-14).
 
 mod engine;
 pub(crate) mod line;
@@ -40,28 +38,29 @@ const TICK: &str = "UPDATE esker_history SET ticks = ticks + 1";
 /// Shortens a lock whose expiry is too far ahead, because the clock was set back.
 const CUT: &str = "UPDATE esker_locks SET expires_at = ?2 WHERE name = ?1";
 
-/// Returns `Held` if `owner` holds the lock, `HeldByOther` if another owner does, and `None` if the lock is free.
-///
-/// The second value is the cut expiry, if the clock was set back. The caller must store it.
-fn find(
-    conn: &Connection,
-    name: &Name,
-    owner: &LocalName,
-    now: i64,
-) -> Result<Option<(LockAttempt, Option<i64>)>, Error> {
+/// A lock that is held, as one owner finds it.
+struct HeldLock {
+    attempt: LockAttempt,
+    /// Set if the clock was set back. The caller must store it.
+    cut_expiry: Option<i64>,
+}
+
+/// Returns `None` if the lock is free.
+fn find(conn: &Connection, name: &Name, owner: &LocalName, now: i64) -> Result<Option<HeldLock>, Error> {
     let held: Option<(i64, String, i64, Option<i64>)> = conn
         .prepare_cached(FIND)?
         .query_one(params![name.as_str(), now], |row| row.try_into())
         .optional()?;
 
-    Ok(held.map(|(fence, by, end, ttl)| {
-        let cut = ttl.and_then(|ttl| cut_lease(end, ttl, now));
-        let until = NextTime::new(cut.unwrap_or(end), now);
-        if by == owner.as_str() {
-            (LockAttempt::Held { fence, until }, cut)
+    Ok(held.map(|(fence, holder, end, ttl)| {
+        let cut_expiry = ttl.and_then(|ttl| cut_lease(end, ttl, now));
+        let until = NextTime::new(cut_expiry.unwrap_or(end), now);
+        let attempt = if holder == owner.as_str() {
+            LockAttempt::Held { fence, until }
         } else {
-            (LockAttempt::HeldByOther(until), cut)
-        }
+            LockAttempt::HeldByOther(until)
+        };
+        HeldLock { attempt, cut_expiry }
     }))
 }
 
@@ -77,10 +76,9 @@ pub(crate) fn holder(
     now: i64,
 ) -> Result<Option<LockAttempt>, Error> {
     let found = find(conn, name, owner, now)?;
-    let is_final = |(held, cut): &(LockAttempt, Option<i64>)| {
-        cut.is_none() && matches!(held, LockAttempt::HeldByOther(_))
-    };
-    Ok(found.filter(is_final).map(|(held, _)| held))
+    let is_final =
+        |held: &HeldLock| held.cut_expiry.is_none() && matches!(held.attempt, LockAttempt::HeldByOther(_));
+    Ok(found.filter(is_final).map(|held| held.attempt))
 }
 
 /// Takes the lock if it is free or has expired. The new fence is greater than every earlier one (CL-03).
@@ -91,11 +89,11 @@ pub(crate) fn try_lock(
     ttl: i64,
     now: i64,
 ) -> Result<LockAttempt, Error> {
-    if let Some((held, cut)) = find(conn, name, owner, now)? {
-        if let Some(end) = cut {
+    if let Some(held) = find(conn, name, owner, now)? {
+        if let Some(end) = held.cut_expiry {
             conn.execute(CUT, params![name.as_str(), end])?;
         }
-        return Ok(held);
+        return Ok(held.attempt);
     }
 
     let until = now.saturating_add(ttl);
@@ -131,7 +129,6 @@ pub(crate) fn release(tx: &mut Savepoint<'_>, name: &Name, fence: i64, now: i64)
         tx.wake(&channel);
     }
 
-    // Tell the queue of waiters that the lock is free.
     line::wake(tx, name, now)?;
     Ok(true)
 }

@@ -1,17 +1,7 @@
 //! Queues on SQLite: new jobs, and the operations on claimed ones (CQ-*).
 //!
-//! A *claim* is a worker's temporary hold on a job. Claiming writes the worker's name, a random *token* and a deadline
-//! into the job's row, and counts an attempt. The claim is *valid* while the row has that worker and token, and the
-//! deadline has not passed. To *acknowledge* (`ack`) a job is to delete it as done. A job is *live* until it is
-//! acknowledged, cancelled or *dead* (failed permanently).
-//!
-//! - A *unique key* deduplicates jobs. A job normally gives it up at its first claim.
-//! - An *idempotency key* also deduplicates jobs, but outlasts its job for a while.
-//! - Of the jobs with the same *serial key*, or of the same *tenant*, only a limited number run at once. Each running
-//!   job takes one of these *slots*.
-//! - A *step* is a partial result that a job's handler has saved.
-//! - A *journal* is a stream of a queue's state changes, which SQL triggers write.
-//! - A *wake* (`tx.wake`) tells idle workers to look for jobs again.
+//! Claiming writes the worker's name, a random *token* and a deadline into the job's row, and counts an attempt. The
+//! claim is *valid* while the row has that worker and token, and the deadline has not passed.
 
 #[cfg(test)]
 mod claim_cost;
@@ -20,11 +10,15 @@ pub(crate) mod dead;
 pub(crate) mod ended;
 mod engine;
 pub(crate) mod exchange;
+pub(crate) mod expired;
 pub(crate) mod idempotency;
 pub(crate) mod jobs;
 pub(crate) mod journal;
 mod keyed;
+pub(crate) mod keys;
+pub(crate) mod new_jobs;
 pub(crate) mod places;
+pub(crate) mod polls;
 pub(crate) mod settings;
 pub(crate) mod state;
 
@@ -37,8 +31,10 @@ use rusqlite::{Connection, params};
 use self::{
     jobs::{
         DELETE_PAYLOAD, FeaturesInUse, claimed_state, features_in_use, find_claimed, find_dead, find_live,
-        find_queue, insert, leave_keys, move_to_dead, rejoin_tenant, settle_job,
+        find_queue, move_to_dead,
     },
+    keys::{leave_keys, rejoin_tenant, settle_job},
+    new_jobs::insert,
     state::state,
 };
 use crate::{Error, Savepoint, workflows::steps};
@@ -66,8 +62,8 @@ pub(crate) const MAKE_PENDING: &str = concat!(
 const SET_ATTEMPTS: &str = "UPDATE esker_jobs SET attempts = ?2, state = ?3 WHERE id = ?1";
 const ADD_OPTIONS: &str = "UPDATE esker_jobs SET options = json_patch(ifnull(options, '{}'), ?2) \
      WHERE id = ?1 AND json_patch(ifnull(options, '{}'), ?2) IS NOT json(options)";
-/// True if the job's handler has written a step. A signal (a value that was sent to the job) is stored as a step too,
-/// but does not count until the handler asks for it. Until then it has a `signal_order` and no `begin_order`.
+/// True if the job's handler has written a step. A signal is stored as a step too, but does not count until the handler
+/// asks for it. Until then it has a `signal_order` and no `begin_order`.
 pub(crate) const HAS_BEGUN: &str = "SELECT EXISTS (SELECT 1 FROM esker_job_steps WHERE job_id = ?1 AND (begin_order IS NOT NULL OR signal_order IS NULL))";
 /// Copies the job of a valid claim to the done jobs, through the trigger of a view. It has the parameters of `ACK`.
 const KEEP_DONE: &str = "INSERT INTO esker_keep_done SELECT id, ?5 FROM esker_jobs \
@@ -106,27 +102,38 @@ pub(crate) fn ack(
     claims: &[Claim],
     now: i64,
 ) -> Result<Vec<bool>, Error> {
-    let (acked, unblocks_others) = delete_claimed(tx.connection(), queue, claims, now)?;
+    let DeletedClaims {
+        acked,
+        unblocks_others,
+    } = delete_claimed(tx.connection(), queue, claims, now)?;
     if unblocks_others {
         tx.wake(&channels::queue(queue));
     }
     Ok(acked)
 }
 
-/// Deletes the jobs of claims. Returns for each claim whether its job was deleted, and whether that may
-/// unblock jobs that wait for a serial key, a tenant's limit or the queue's concurrency limit.
+pub(crate) struct DeletedClaims {
+    /// For each claim, whether its job was deleted.
+    pub(crate) acked: Vec<bool>,
+    /// True if jobs that wait for a place or for the queue's concurrency limit may now start.
+    unblocks_others: bool,
+}
+
+/// Deletes the jobs of valid claims.
 pub(crate) fn delete_claimed(
     conn: &Connection,
     queue: &Name,
     claims: &[Claim],
     now: i64,
-) -> Result<(Vec<bool>, bool), Error> {
+) -> Result<DeletedClaims, Error> {
     let Some(id) = find_queue(conn, queue)? else {
-        return Ok((vec![false; claims.len()], false));
+        return Ok(DeletedClaims {
+            acked: vec![false; claims.len()],
+            unblocks_others: false,
+        });
     };
 
-    // One check for the whole batch saves each job the statements for features that nobody uses. Each flag says whether
-    // any job or queue has such data. `gate` reads the row with the queue's settings.
+    // One check for the whole batch saves each job the statements for features that nobody uses.
     let FeaturesInUse {
         payloads,
         keys,
@@ -150,7 +157,6 @@ pub(crate) fn delete_claimed(
         }
         let deleted = ack.execute(values)? > 0 || idempotency::ack(conn, values)?;
 
-        // Clean up the job's rows in other tables. `leave_keys` frees its slots, and returns whether it had any.
         if deleted && payloads {
             delete_payload.execute([claim.id])?;
         }
@@ -163,7 +169,10 @@ pub(crate) fn delete_claimed(
         unblocks_others |= deleted && settings.concurrency.is_some();
         acked.push(deleted);
     }
-    Ok((acked, unblocks_others))
+    Ok(DeletedClaims {
+        acked,
+        unblocks_others,
+    })
 }
 
 /// Makes a claimed job pending again, or moves it to the dead ones (CQ-03, CQ-15).
@@ -179,8 +188,6 @@ pub(crate) fn end_claim(
 ) -> Result<Option<JobState>, Error> {
     let mut state = JobState::Dead;
     let was_valid = with_claimed(tx, queue, claim, now, |tx, queue_id, mut job| {
-        // A *snooze* puts a job back for a delay, and a *decline* is a snooze with an error. A *release* puts it back
-        // at once.
         let snoozes = matches!(end, ClaimEnd::Snooze(_) | ClaimEnd::Decline { .. });
         let mut die = |job: &Job, error: &str| {
             move_to_dead(tx.connection(), queue_id, job, error, now)?;
@@ -306,7 +313,7 @@ pub(crate) fn was_cancelled(conn: &Connection, claim: &Claim) -> Result<bool, Er
         .exists([claim.id, claim.token])?)
 }
 
-/// Wakes the workers after the end of a job, if others may have waited for its serial key or for a free slot.
+/// Wakes the workers after the end of a job, if others may have waited for its serial key or for a free place.
 pub(crate) fn wake_next_of_key(tx: &mut Savepoint<'_>, queue: &Name) -> Result<(), Error> {
     let features = features_in_use(tx.connection())?;
     if features.keys || features.settings {
@@ -364,8 +371,8 @@ fn make_pending(tx: &mut Savepoint<'_>, job: &Job, snoozes: bool, crash: Option<
         crash.map(Crash::as_str)
     ])?;
 
-    // The job competes for its tenant's slots again. If it has used no attempt, it may also regain its unique key,
-    // and the slots of its serial key are assigned anew.
+    // The job competes for its tenant's places again. If it has used no attempt, it may also regain its unique key,
+    // and the places of its serial key are assigned anew.
     rejoin_tenant(conn, job.id)?;
     if job.attempts == 0 {
         conn.prepare_cached(RESTORE_KEY)?.execute([job.id])?;

@@ -1,11 +1,8 @@
 //! Schedules on SQLite (CD-*).
 //!
-//! A schedule enqueues a job at each of its *boundaries*, the times at which it is due. This is called *firing*. Its
-//! *specification*, an interval or a cron expression, defines the boundaries. Times are in unix seconds.
-//!
-//! Only the process that holds the scheduler's lock fires schedules. The *fence* identifies one acquisition of that
-//! lock, so a process that has lost the lock fires nothing. Each change of a schedule wakes the holder after the commit
-//! (`tx.wake`), because the holder may be sleeping until a later boundary.
+//! To *fire* a schedule is to enqueue a job for each boundary that has passed. Only the process that holds the
+//! scheduler's lock does that, which the lock's fence proves. Each change of a schedule wakes the holder, because it
+//! may be sleeping until a later boundary.
 
 mod engine;
 
@@ -160,7 +157,12 @@ pub(crate) fn fire(tx: &mut Savepoint<'_>, lock: &Name, fence: i64, now: i64) ->
 
     let mut fired = 0;
     let (due, unknown) = longest_due(tx.connection(), now)?;
-    for (id, schedule, elapsed) in due {
+    for DueSchedule {
+        id,
+        schedule,
+        elapsed,
+    } in due
+    {
         let jobs: Vec<CheckedJob> = elapsed
             .fire
             .iter()
@@ -181,16 +183,18 @@ pub(crate) fn fire(tx: &mut Savepoint<'_>, lock: &Name, fence: i64, now: i64) ->
     })
 }
 
-/// A schedule that is due: its row id, the schedule, and its `CatchUp`. That has the boundaries to fire
-/// now (`fire`), and the first boundary in the future (`next`).
-type Due = (i64, CheckedSchedule, CatchUp);
+pub(crate) struct DueSchedule {
+    id: i64,
+    schedule: CheckedSchedule,
+    elapsed: CatchUp,
+}
 
 /// Returns as many due schedules as one transaction may fire, the longest overdue first. The second list names
 /// the *unknown* schedules, which are skipped because this process cannot parse their specification, keys or options.
-pub(crate) fn longest_due(conn: &Connection, now: i64) -> Result<(Vec<Due>, Vec<String>), Error> {
+pub(crate) fn longest_due(conn: &Connection, now: i64) -> Result<(Vec<DueSchedule>, Vec<String>), Error> {
     let mut found = Vec::new();
     let mut unknown = Vec::new();
-    // The budget limits the number and the size of the jobs in one transaction. `fire` spends it.
+    // The budget limits the number and the size of the jobs in one transaction.
     let mut budget = Budget::new(MAX_FIRED);
 
     let mut select = conn.prepare_cached(DUE)?;
@@ -208,9 +212,14 @@ pub(crate) fn longest_due(conn: &Connection, now: i64) -> Result<(Vec<Due>, Vec<
         };
 
         let schedule = read(row, spec, keys, extras, options)?;
-        // This only computes the boundaries from `next_at` (column 1) up to now. `fire` enqueues their jobs.
-        let elapsed = schedule.fire(row.get(1)?, now, &mut budget);
-        found.push((row.get(0)?, schedule, elapsed));
+        // This only computes the boundaries up to now. `fire` enqueues their jobs.
+        let next_at = row.get(1)?;
+        let elapsed = schedule.fire(next_at, now, &mut budget);
+        found.push(DueSchedule {
+            id: row.get(0)?,
+            schedule,
+            elapsed,
+        });
     }
     Ok((found, unknown))
 }

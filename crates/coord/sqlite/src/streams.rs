@@ -1,9 +1,7 @@
 //! Streams: their events, the offset counters, and the saved offsets of consumers (CS-*).
 //!
-//! A stream is an append-only log. An event's *offset* is its position, from 1. A *consumer* is a named reader, whose
-//! saved offset is that of the last event that it has handled. All streams share one table, whose key combines the
-//! stream's id and the offset: see `event_key`. The column `key` is unrelated: it is an optional text that the
-//! publisher gives an event.
+//! All streams share one table, whose key combines the stream's id and the offset: see [`event_key`]. The column `key`
+//! is unrelated: it is an optional text that the publisher gives an event.
 
 pub(crate) mod consumers;
 mod engine;

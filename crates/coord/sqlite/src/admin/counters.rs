@@ -10,7 +10,7 @@ use crate::{Error, streams::MAX_OFFSET};
 
 /// Selects the kind, the stream, the value and the greatest used number of each lagging counter.
 ///
-/// An event's key has its stream's id above the low 40 bits, which have its offset. `?1` is the mask for those bits.
+/// `?1` is the mask for the offset in an event's key.
 const LAGGING: &str = "SELECT * FROM (\
     SELECT 'job ids', NULL, last_id AS value, (SELECT max(id) FROM (\
         SELECT max(id) AS id FROM esker_jobs UNION ALL SELECT max(id) FROM esker_dead_jobs \

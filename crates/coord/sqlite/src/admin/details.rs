@@ -1,12 +1,4 @@
 //! What the dashboard and `esker queue show` read (CI-04, CI-06). Only a thorough search costs more as the store grows.
-//!
-//! A job is in one of three tables: live, dead (failed permanently) or done. A live job is running while a worker holds a
-//! *claim* on it, and `token` is null for a job without one. A `JobList` is one of the lists that the dashboard shows
-//! for a queue: ready, scheduled (with a later start), running, dead or done.
-//!
-//! A job can have a *serial key* and a *tenant* (the customer that it belongs to). Only so many jobs with the same key
-//! or tenant may run at a time, so a job may have to wait for a *slot*. In `esker_job_keys`, `waits` is 1 while the job
-//! waits for a slot of its serial key, and 0 while it has one. `tenant_waits` says the same for its tenant.
 
 use esker_coord_api::{
     DECLINED_PREFIX, DeclinedJob, FailedAttempt, FoundJobs, JobCount, JobDetails, JobFacts, JobList, JobScan,
@@ -45,7 +37,7 @@ macro_rules! facts {
         )
     };
 }
-/// The facts of a live job. For a waiting job, the "holders" are up to ten jobs that have the slots which it needs.
+/// The facts of a live job. For a waiting job, the "holders" are up to ten jobs that have the places which it needs.
 /// `json(iif(…))` turns an integer into a JSON boolean. The unary `+` keeps SQLite from choosing an index for the order.
 const LIVE_FACTS: &str = facts!(
     "'in_journal', json(iif(in_journal, 'true', 'false')), 'sleeps_on', sleeps_on, 'crash', nullif(crash, 'ahead'), \
@@ -64,14 +56,14 @@ const DEAD_FACTS: &str = facts!(
 const DONE_FACTS: &str = facts!("'done_at', done_at", "esker_done_jobs");
 
 // These select the id and the start time of the jobs in a list. Dead and done jobs have 0 as their start time.
-// `?1` is the queue. `DUE` (ready) and `NOT_DUE` (scheduled) read the priority `?2` at the time `?3`, and omit the jobs
-// that wait for a slot, which `WAITING` selects between the start times `?2` and `?3`.
-pub(crate) const DUE: &str = concat!(
+// `?1` is the queue. `READY` and `SCHEDULED` read the priority `?2` at the time `?3`, and omit the jobs
+// that wait for a place, which `WAITING` selects between the start times `?2` and `?3`.
+pub(crate) const READY: &str = concat!(
     "SELECT id, run_at FROM esker_jobs INDEXED BY esker_jobs_claimable WHERE queue_id = ?1 AND ",
     claimable!(),
     " AND priority = ?2 AND run_at <= ?3 AND token IS NULL"
 );
-pub(crate) const NOT_DUE: &str = concat!(
+pub(crate) const SCHEDULED: &str = concat!(
     "SELECT id, run_at FROM esker_jobs INDEXED BY esker_jobs_claimable WHERE queue_id = ?1 AND ",
     claimable!(),
     " AND priority = ?2 AND run_at > ?3 AND token IS NULL"
@@ -165,7 +157,7 @@ pub(crate) fn entries(
             let mut next = claims::first_priority(conn, id)?;
             while let Some(priority) = next
                 && read(
-                    if phase == Phase::Ready { DUE } else { NOT_DUE },
+                    if phase == Phase::Ready { READY } else { SCHEDULED },
                     &[id, priority, now],
                 )?
             {
@@ -242,13 +234,12 @@ pub(crate) fn search(conn: &Connection, text: &str, is_thorough: bool) -> Result
 
     let in_step = FailedAttempt::escape(text);
     for (table, payload) in SEARCHED {
-        // `cut` is the id of the newest job that the search leaves out.
-        let cut = format!("SELECT id FROM {table} ORDER BY id DESC LIMIT 1 OFFSET {MAX_SCANNED}");
-        let cut: Option<i64> = conn
-            .query_one(&cut, [], |row| row.get(0))
+        let find_cut = format!("SELECT id FROM {table} ORDER BY id DESC LIMIT 1 OFFSET {MAX_SCANNED}");
+        let newest_left_out: Option<i64> = conn
+            .query_one(&find_cut, [], |row| row.get(0))
             .optional()?
             .filter(|_| !is_thorough);
-        found.is_cut |= cut.is_some();
+        found.is_cut |= newest_left_out.is_some();
 
         let mut select = conn.prepare(&format!(
             "SELECT (SELECT name FROM esker_queues WHERE id = {table}.queue_id), id FROM {table} WHERE id > ?2 AND id IS NOT ?3 \
@@ -257,7 +248,13 @@ pub(crate) fn search(conn: &Connection, text: &str, is_thorough: bool) -> Result
                     AND instr(value, CAST(?4 AS BLOB)) = 1 AND instr(value, CAST(?5 AS BLOB)))) \
              ORDER BY id DESC LIMIT {MAX_FOUND}"
         ))?;
-        let values = params![text, cut.unwrap_or(0), id, FailedAttempt::PREFIX, in_step];
+        let values = params![
+            text,
+            newest_left_out.unwrap_or(0),
+            id,
+            FailedAttempt::PREFIX,
+            in_step
+        ];
         for job in select.query_map(values, |row| row.try_into())? {
             found.jobs.push(job?);
         }

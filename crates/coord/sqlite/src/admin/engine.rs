@@ -68,7 +68,6 @@ impl AdminEngine for SqliteEngine {
     }
 
     fn tables(&self) -> Option<&dyn Tables> {
-        // Raw rows, for copying a store: see `tables.rs`.
         Some(self)
     }
 }

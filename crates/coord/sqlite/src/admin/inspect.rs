@@ -1,16 +1,7 @@
 //! The inspection of the store (CI-01). It reads indexes only, so it stays fast beside many jobs.
 //!
-//! The result lists the queues, streams, locks and schedules.
-//!
-//! A *claim* is a worker's temporary hold on a job. A job is *due* once its start time (`run_at`) has come. It is
-//! *claimable* if it is pending or its claim has expired. Jobs with the same serial key (which makes them run in order)
-//! or the same tenant share a limited number of *slots*, and wait while none is free.
-//!
-//! A queue's jobs are reported as *ready* (due), *scheduled* (not due yet), *running* (claimed) or *dead* (given up).
 //! The index of claimable jobs is ordered by priority and then by start time, so the counts take one range for each
 //! priority.
-//!
-//! A *stream* is a log of events, numbered by *offset*. A *consumer* saves the offset up to which it has read a stream.
 
 use esker_coord_api::{
     ConsumerInspection, Inspection, LockInspection, QueueInspection, ScheduleInspection, StreamInspection,
@@ -45,8 +36,8 @@ pub(crate) const OLDEST: &str = concat!(
     claimable!(),
     " AND priority = ?2 AND run_at <= ?3 AND claim_expires_at IS NULL ORDER BY run_at LIMIT 1"
 );
-/// Of the jobs that wait for a slot of their serial key or tenant: the number that are due, the number that are not, and the
-/// earliest start time.
+/// Of the jobs that wait for a place of their serial key or tenant: the number that are due, the number that are not,
+/// and the earliest start time.
 pub(crate) const WAITING: &str = "SELECT count(*) FILTER (WHERE run_at <= ?2), count(*) FILTER (WHERE run_at > ?2), \
      min(run_at) FROM esker_job_keys INDEXED BY esker_job_keys_waiting WHERE queue_id = ?1 AND (waits = 1 OR tenant_waits = 1)";
 /// The jobs that have a claim, even an expired one.
@@ -62,7 +53,7 @@ pub(crate) const EXPIRED_CLAIMS: &str = concat!(
 );
 pub(crate) const DEAD: &str = "SELECT count(*) FROM esker_dead_jobs WHERE queue_id = ?1";
 /// A page of the streams that have ever had an event. A deleted stream keeps its row, and is listed only if it has
-/// consumers or events again. An event's key is its stream's id shifted left by 40 bits, plus its offset.
+/// consumers or events again.
 pub(crate) const STREAMS: &str = "SELECT id, name, last_offset, resumed_at FROM esker_streams \
      WHERE name >= ?1 AND last_offset > 0 AND (NOT EXISTS (SELECT 1 FROM esker_deleted_streams WHERE stream_id = id) \
         OR EXISTS (SELECT 1 FROM esker_consumers WHERE stream_id = id) \
@@ -74,12 +65,12 @@ pub(crate) const FIRST: &str = "SELECT stream_and_offset FROM esker_stream_event
      WHERE stream_and_offset > ?1 AND stream_and_offset <= ?2 ORDER BY stream_and_offset LIMIT 1";
 pub(crate) const CONSUMERS: &str =
     "SELECT consumer, saved_offset FROM esker_consumers WHERE stream_id = ?1 ORDER BY consumer";
-/// The locks that are held at the time `?1`. `fence` is a lock's fencing token.
+/// The locks that are held at the time `?1`.
 const LOCKS: &str = "SELECT name, owner, fence, expires_at FROM esker_locks INDEXED BY esker_locks_held \
      WHERE owner IS NOT NULL AND expires_at > ?1 ORDER BY name";
 pub(crate) const SCHEDULES: &str = "SELECT name, spec, queue, next_at FROM esker_schedules ORDER BY name";
 
-/// Inspects the whole store, with all streams and the counts of jobs. `now` is in Unix seconds.
+/// Inspects the whole store, with all streams and the counts of jobs.
 pub(crate) fn inspect(conn: &Connection, now: i64) -> Result<Inspection, Error> {
     Ok(Inspection {
         streams: streams(conn, "", u32::MAX)?,
@@ -146,7 +137,7 @@ fn queues(conn: &Connection, now: i64) -> Result<Vec<QueueInspection>, Error> {
         queue.ready -= ready;
         queue.scheduled -= scheduled;
 
-        // Jobs that wait for a slot are not in the index of claimable jobs, so add them.
+        // Jobs that wait for a place are not in the index of claimable jobs, so add them.
         let (ready, scheduled, since): (u64, u64, Option<i64>) = conn
             .prepare_cached(WAITING)?
             .query_one([id, now], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))?;
@@ -185,8 +176,6 @@ pub(crate) fn streams(
             })
             .optional()?;
 
-        // After a restore, a stream skips ahead to the offset `resumed_at`. A consumer's `lag` is the number of offsets
-        // that it has not read, without the skipped ones.
         let counters = StreamCounters {
             id,
             last_offset: last,

@@ -17,8 +17,7 @@ const QUEUES: &str = "SELECT name FROM esker_queues";
 const QUEUE_NAME: &str = "SELECT name FROM esker_queues WHERE id = ?1";
 const PROGRESS: &str = "SELECT progress FROM esker_job_reports WHERE job_id = ?1";
 
-/// A selected job, before it is loaded.
-struct Found {
+struct SelectedJob {
     id: i64,
     state: JobList,
     queue_id: i64,
@@ -60,7 +59,7 @@ pub(crate) fn list(conn: &Connection, query: &JobQuery, now: i64) -> Result<JobL
                 .into_iter()
                 .filter(|(name, _)| select.contains(name))
                 .collect();
-            let rows = statement.query_map(&used[..], read_found)?;
+            let rows = statement.query_map(&used[..], read_selected)?;
             rows.take(most).collect::<rusqlite::Result<Vec<_>>>()
         };
 
@@ -172,16 +171,19 @@ fn select(query: &JobQuery, table: JobTable, has_short_list: bool) -> String {
     branches.collect::<Vec<_>>().join(" UNION ALL ")
 }
 
-fn read_found(row: &Row<'_>) -> rusqlite::Result<Found> {
+fn read_selected(row: &Row<'_>) -> rusqlite::Result<SelectedJob> {
     let state = JobList::named(row.get_ref(1)?.as_str()?);
-    Ok(Found {
+    Ok(SelectedJob {
         id: row.get(0)?,
         state: state.ok_or_else(|| rusqlite::Error::InvalidColumnType(1, "state".to_owned(), Type::Text))?,
         queue_id: row.get(2)?,
     })
 }
 
-fn load(conn: &Connection, &Found { id, state, queue_id }: &Found) -> rusqlite::Result<ListedJob> {
+fn load(
+    conn: &Connection,
+    &SelectedJob { id, state, queue_id }: &SelectedJob,
+) -> rusqlite::Result<ListedJob> {
     let name: String = conn
         .prepare_cached(QUEUE_NAME)?
         .query_one([queue_id], |row| row.get(0))?;

@@ -9,7 +9,7 @@ use esker_coord_api::{CheckedJob, JobQuery, Name, NewJob, QueueOptions, Schedule
 use rusqlite::Connection;
 
 use super::listing;
-use crate::{queues::jobs, schedules, schema::in_memory};
+use crate::{queues::new_jobs, schedules, schema::in_memory};
 
 const NOW: i64 = 1_000_000;
 
@@ -32,7 +32,7 @@ fn ci_29_a_listing_by_tenant_or_key_costs_the_same_among_more_jobs() {
     let add = |conn: &Connection, owner: &str, count| {
         let job = NewJob::new("x").tenant(owner, 1).serial(owner, 1);
         let checked = CheckedJob::batch(vec![job; count], QueueOptions::default()).unwrap();
-        jobs::insert(conn, &Name::new("q").unwrap(), &checked, NOW).unwrap();
+        new_jobs::insert(conn, &Name::new("q").unwrap(), &checked, NOW).unwrap();
     };
     let costs = |conn: &mut Connection| {
         [JobQuery::default().tenant("b"), JobQuery::default().key("b")].map(|query| {

@@ -2,12 +2,10 @@
 //!
 //! These times would otherwise block jobs until the clock has caught up:
 //!
-//! - The deadline of a *claim*, which is a worker's hold on a job. The function names call a claim a *lease*, and to
-//!   *cut* it is to move its deadline back. To *rewind* is to move any of the following times back.
-//! - The time at which a queue's rate limit allows the next claim. It is kept with the queue's settings, in its `Gate`.
-//! - The start time (`run_at`) of a job in a *fair* queue. In such a queue, groups of jobs take turns, for example
-//!   those of each *tenant* (customer). When a job's turn comes, it gets the number of the next *round* in the column
-//!   `turn`, and the present time as its start time, which puts it behind the jobs that are already due.
+//! - The deadline of a claim. The engine's interface calls a claim a *lease*, and to *cut* it is to move its deadline
+//!   back.
+//! - The time at which a queue's rate limit allows the next claim, which is in its [`Gate`].
+//! - The start time that a job of a fair queue has got with its [round](crate::queues::settings).
 //! - The next time of a schedule.
 
 use esker_coord_api::{CLOCK_TOLERANCE, Gate, Name, channels, rewind_schedule};
@@ -36,9 +34,8 @@ const CUT_CLAIMS: &str = concat!(
 );
 /// Sets a job's future start time to the present time `?2`, if the job got that start time with its round.
 ///
-/// `claimable!()` selects the jobs that are pending or whose claim has expired, and `token IS NULL` excludes those that
-/// still carry a claim. A job with a round has `turn > 0`. Its start time is known to come from that round in two
-/// cases:
+/// `token IS NULL` excludes the jobs that still carry a claim. A job with a round has `turn > 0`. Its start time is
+/// known to come from that round in two cases:
 ///
 /// - The job has never run: it has no attempts and has never slept (`sleeps_on IS NULL`).
 /// - The job has a tenant. Any other move of such a job's start time resets `turn` to 0.

@@ -1,21 +1,6 @@
 //! Bulk operations in slices (CX-16). Selecting and measuring are reads, which take no write lock.
 //!
-//! A *slice* is the part of a bulk operation that one write handles, so that other writes can run in between. The
-//! caller selects the jobs or events, measures the rows and bytes of each, and then changes them slice by slice.
-//!
-//! A job is *live* while it is in `esker_jobs`, and *dead* once it has been given up and moved to `esker_dead_jobs`.
-//! The operations are:
-//!
-//! - A *redrive* makes dead jobs pending, and a *purge* deletes them.
-//! - A *sweep* makes jobs dead that have expired or used all their attempts, and deletes dead jobs after their
-//!   retention.
-//! - A *trim* deletes a stream's events up to an offset, the `horizon`.
-//!
-//! A job may have *keys*. Only one live job has a given *unique key*, and the jobs of one *serial key* or *tenant*
-//! share a concurrency limit.
-//!
-//! `read_at` and `write_at` run a closure in a transaction, and pass it the current time. `write_alone_at` does not
-//! share its transaction with other writes, which is faster for many rows.
+//! The caller selects the jobs or events, measures the rows and bytes of each, and then changes them slice by slice.
 
 use std::ops::RangeInclusive;
 
@@ -30,7 +15,7 @@ use crate::{
     Error, Savepoint, SqliteEngine,
     queues::{
         dead,
-        jobs::{find_queue, live_jobs_without_payload, move_if_dead, read_live},
+        jobs::{DeathCheck, find_queue, live_jobs_without_payload, move_if_dead, read_live},
         state::{State, state},
     },
     streams::{self, event_key},
@@ -76,9 +61,7 @@ pub(crate) const DELETE_IF_OLD: &str =
 pub(crate) const COUNT_DEAD: &str =
     "SELECT count(*) FROM esker_dead_jobs WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3";
 
-/// Selects the offset, the number of rows (always 1) and the bytes of each event. The column `stream_and_offset` has
-/// the stream's id in its high bits and the offset in its low bits, as `event_key` packs them. `?1` is its value for
-/// offset 0, so the difference is the offset.
+/// Selects the offset, the number of rows (always 1) and the bytes of each event. `?1` is the event key of offset 0.
 pub(crate) const EVENT_SIZES: &str = "SELECT stream_and_offset - ?1, 1, length(payload) \
      FROM esker_stream_events WHERE stream_and_offset > ?2 AND stream_and_offset <= ?3 \
      ORDER BY stream_and_offset LIMIT ?4";
@@ -200,8 +183,8 @@ fn change(tx: &mut Savepoint<'_>, slice: &JobSlice, now: i64) -> Result<SliceCou
 
     // Handle consecutive ids as one range. A range must have no gap, because a job in the gap may have died since the
     // selection.
-    let runs = slice.ids.chunk_by(|id, next| id + 1 == *next);
-    for ids in runs.map(|run| run[0]..=run[run.len() - 1]) {
+    let ranges = slice.ids.chunk_by(|id, next| id + 1 == *next);
+    for ids in ranges.map(|range| range[0]..=range[range.len() - 1]) {
         match slice.action {
             BulkAction::Redrive => {
                 // `None` resets no workflow step. All redriven jobs get the time of the selection as their start, which
@@ -229,17 +212,16 @@ fn change(tx: &mut Savepoint<'_>, slice: &JobSlice, now: i64) -> Result<SliceCou
 }
 
 /// Makes a job dead if it has expired or used all its attempts, and deletes it if it is dead and past its retention.
-/// Returns `true` if this call has made it dead. `queue` and `name` are the id and name of its queue.
-fn sweep(conn: &Connection, queue: i64, name: &Name, id: i64, now: i64) -> rusqlite::Result<bool> {
+/// Returns `true` if this call has made it dead.
+fn sweep(conn: &Connection, queue_id: i64, queue: &Name, id: i64, now: i64) -> rusqlite::Result<bool> {
     let live = conn
         .prepare_cached(LIVE)?
-        .query_one([id, queue], |row| read_live(row, name));
+        .query_one([id, queue_id], |row| read_live(row, queue));
     let has_died = match live.optional()? {
-        // `true` also takes an expired job away from its worker.
-        Some(job) => move_if_dead(conn, queue, &job, now, true)?.is_some(),
+        Some(job) => move_if_dead(conn, queue_id, &job, now, DeathCheck::AtSweep)?.is_some(),
         None => false,
     };
 
-    conn.prepare_cached(DELETE_IF_OLD)?.execute([id, queue, now])?;
+    conn.prepare_cached(DELETE_IF_OLD)?.execute([id, queue_id, now])?;
     Ok(has_died)
 }

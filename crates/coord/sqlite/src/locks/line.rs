@@ -7,8 +7,7 @@
 //! too long, a later waiter *overtakes*: it takes the lock, and marks all waiters as absent. Those that are alive
 //! become present again with their next request, and keep their tickets (CL-06).
 //!
-//! A *fence* is a number that increases with each acquisition, so an unchanged fence shows that nobody has taken the
-//! lock.
+//! An unchanged fence shows that nobody has taken the lock.
 
 use esker_coord_api::{
     LocalName, LockAttempt, LockReply, LockRequest, MAX_PRUNED_WAITERS, MAX_WAITERS_AHEAD, Name, Result,
@@ -16,7 +15,7 @@ use esker_coord_api::{
 };
 use rusqlite::{Connection, OptionalExtension, params};
 
-use super::{find, try_lock};
+use super::{HeldLock, find, try_lock};
 use crate::{Error, Savepoint};
 
 /// Selects a waiter's ticket, and whether it will still be present at the time `?3`.
@@ -85,9 +84,10 @@ fn reply_while_waiting(
     now: i64,
 ) -> Result<Option<LockReply>, Error> {
     Ok(match find(conn, &request.name, &request.owner, now)? {
-        // Another owner holds the lock. The `None` says that its expiry needs no correction for a clock that was set
-        // back.
-        Some((LockAttempt::HeldByOther(expiry), None)) => Some(LockReply::HeldByOther { expiry, ahead }),
+        Some(HeldLock {
+            attempt: LockAttempt::HeldByOther(expiry),
+            cut_expiry: None,
+        }) => Some(LockReply::HeldByOther { expiry, ahead }),
         // The lock is free, but reserved for those ahead, unless this waiter may overtake them.
         None if ahead > 0 => {
             let last_fence = conn

@@ -9,7 +9,7 @@ use esker_coord_api::{
 use esker_testing::thorough::scaled;
 use rusqlite::{Connection, StatementStatus};
 
-use super::{claims, dead, jobs};
+use super::{claims, dead, expired, jobs, keys, new_jobs, polls};
 use crate::{queues, schema::in_memory};
 
 const NOW: i64 = 1_000_000;
@@ -35,7 +35,7 @@ impl Backlog {
         let job = esker_coord_api::CheckedJob::batch([job], QueueOptions::default())
             .unwrap()
             .remove(0);
-        jobs::insert(&self.conn, &self.queue, &vec![job; count], NOW).unwrap();
+        new_jobs::insert(&self.conn, &self.queue, &vec![job; count], NOW).unwrap();
     }
 
     fn claim(&self, n: usize) -> usize {
@@ -69,8 +69,8 @@ impl Backlog {
     fn cost(&self) -> [i32; 3] {
         let claim = [
             jobs::FIND_QUEUE,
-            claims::EXPIRED_CLAIMS,
-            claims::EXPIRED_JOBS,
+            expired::EXPIRED_CLAIMS,
+            expired::EXPIRED_JOBS,
             claims::FIRST_PRIORITY,
             claims::NEXT_PRIORITY,
             claims::DUE,
@@ -78,11 +78,11 @@ impl Backlog {
         ];
         let check = [
             jobs::FIND_QUEUE,
-            claims::HAS_EXPIRED,
+            polls::HAS_EXPIRED,
             claims::FIRST_PRIORITY,
             claims::NEXT_PRIORITY,
-            claims::FIRST_READY,
-            claims::FIRST_DEADLINE,
+            polls::FIRST_READY,
+            polls::FIRST_DEADLINE,
         ];
 
         // This prepares the statements, so that the first use costs nothing more.
@@ -91,11 +91,11 @@ impl Backlog {
         let claimed = self.steps(&claim);
 
         self.steps(&check);
-        assert!(claims::has_work(&self.conn, &self.queue, NOW).unwrap());
+        assert!(polls::has_work(&self.conn, &self.queue, NOW).unwrap());
         let checked = self.steps(&check);
 
         assert_eq!(
-            claims::next_ready(&self.conn, &self.queue, NOW).unwrap(),
+            polls::next_ready(&self.conn, &self.queue, NOW).unwrap(),
             Some(NOW)
         );
         [claimed, checked, self.steps(&check)]
@@ -163,7 +163,7 @@ fn cq_08_a_job_with_a_key_ends_at_the_same_cost_however_many_wait_for_it() {
                 let claim = esker_coord_api::Claim { id, worker, token };
                 queues::delete_claimed(&backlog.conn, &backlog.queue, &[claim], NOW).unwrap();
             }
-            backlog.steps(&[jobs::SETTLE, jobs::FEATURES_IN_USE, queues::ACK, claims::DUE])
+            backlog.steps(&[keys::SETTLE, jobs::FEATURES_IN_USE, queues::ACK, claims::DUE])
         };
         // The first use prepares the statements.
         end();
@@ -176,10 +176,10 @@ fn cq_08_a_job_with_a_key_ends_at_the_same_cost_however_many_wait_for_it() {
 fn cq_08_expired_claims_cost_a_claim_the_same_at_any_number() {
     const SECONDS: i64 = 20;
     let statements = [
-        claims::EXPIRED_CLAIMS,
-        claims::MARK_CLAIM_EXPIRED,
-        claims::NEXT_EXPIRY,
-        claims::EXPIRED_IN_SECOND,
+        expired::EXPIRED_CLAIMS,
+        expired::MARK_CLAIM_EXPIRED,
+        expired::NEXT_EXPIRY,
+        expired::EXPIRED_IN_SECOND,
         claims::DUE,
         claims::CLAIM,
     ];
@@ -211,8 +211,8 @@ fn cq_08_a_claim_and_its_acks_run_one_statement_for_each_job_and_a_few_more() {
     backlog.enqueue(16, "x");
     let statements = [
         jobs::FIND_QUEUE,
-        claims::EXPIRED_CLAIMS,
-        claims::EXPIRED_JOBS,
+        expired::EXPIRED_CLAIMS,
+        expired::EXPIRED_JOBS,
         claims::FIRST_PRIORITY,
         claims::NEXT_PRIORITY,
         claims::DUE,
@@ -245,7 +245,7 @@ fn cq_08_a_claim_and_its_acks_run_one_statement_for_each_job_and_a_few_more() {
         .collect();
     let acked = queues::delete_claimed(&backlog.conn, &backlog.queue, &claims, NOW)
         .unwrap()
-        .0;
+        .acked;
     assert_eq!(acked, [true; 8]);
     let runs = backlog.counts(&statements, StatementStatus::Run);
     assert_eq!(runs, [1, 0, 0, 0, 0, 0, 0, 1, 8, 0]);
@@ -309,6 +309,6 @@ fn cq_03_an_expired_claim_is_valid_again_after_the_clock_is_set_back() {
     let claims = [claim(7, held[0].job.id), claim(7, held[1].job.id)];
     let acked = queues::delete_claimed(&backlog.conn, &backlog.queue, &claims, NOW)
         .unwrap()
-        .0;
+        .acked;
     assert_eq!(acked, [false, true]);
 }

@@ -1,13 +1,7 @@
 //! Dead jobs: the sweep that finds them, and the operations on them (CQ-06, CI-02).
 //!
-//! A *dead* job has failed permanently or expired, and is kept in a table of its own. A *redrive* makes it live again. A
-//! *unique key* deduplicates live jobs. Jobs with the same *serial key* or *tenant* share a limited number of slots.
-//! They are inserted as waiting, and then *settled*: an insert into an `esker_settle_*` view runs a trigger that
-//! gives out the free slots. A *step* is a saved partial result of a job.
-//!
-//! A *claim* is a worker's temporary, exclusive right to run a job. A dead job is one row of `esker_dead_jobs`. A live
-//! job has a row in `esker_jobs`, one in `esker_job_payloads` if its payload is large, and one in `esker_job_keys` if
-//! it has a key or a tenant.
+//! A dead job is one row of `esker_dead_jobs`. A redrive copies it back to `esker_jobs`, to `esker_job_payloads` if its
+//! payload is large, and to `esker_job_keys` if it has a key or a tenant.
 
 use std::ops::RangeInclusive;
 
@@ -16,7 +10,8 @@ use rusqlite::{Connection, OptionalExtension, Params, params};
 
 use super::{
     has_begun,
-    jobs::{MAX_INLINE_BYTES, find_queue, live_jobs_without_payload, move_if_dead, read_live, take_key},
+    jobs::{DeathCheck, MAX_INLINE_BYTES, find_queue, live_jobs_without_payload, move_if_dead, read_live},
+    keys::take_key,
     state::{State, state},
 };
 use crate::{Error, Savepoint, workflows::steps};
@@ -51,7 +46,7 @@ pub(crate) const REDRIVE_PAYLOADS: &str = "INSERT INTO esker_job_payloads (job_i
      SELECT id, payload FROM esker_dead_jobs WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND length(payload) > ?4";
 /// Copies the keys and tenants of the dead jobs with ids from `?2` to `?3`, with the start time `?4`.
 ///
-/// A job with a serial key first waits for a slot of that key (`waits`). It competes for a slot of its tenant only
+/// A job with a serial key first waits for a place of that key (`waits`). It competes for a place of its tenant only
 /// afterwards, so `tenant_waits` is 1 only for a job that has a tenant and no serial key.
 pub(crate) const REDRIVE_KEYS: &str = "INSERT INTO esker_job_keys (job_id, queue_id, unique_key, key_until_done, serial_key, \
      serial_limit, run_at, waits, tenant, tenant_limit, tenant_waits, key_space) \
@@ -83,7 +78,7 @@ pub(crate) const SETTLE: &str = "INSERT INTO esker_settle_key \
 ///
 /// The first statement makes the job give up its unique key, as a running job does, unless it keeps the key until it is
 /// done. The second sets the flag for a begun job, which is an empty `sleeps_on`. It skips a job with a serial key, for
-/// which the flag would also mean that the job has its slot.
+/// which the flag would also mean that the job has its place.
 const MARK_BEGUN: [&str; 2] = [
     "UPDATE esker_job_keys SET former_key = unique_key, unique_key = NULL WHERE job_id = ?1 AND key_until_done IS NOT 1",
     "UPDATE esker_jobs SET sleeps_on = '' WHERE id = ?1 AND (SELECT serial_key IS NULL FROM esker_job_keys WHERE job_id = ?1)",
@@ -159,8 +154,8 @@ pub(crate) fn redrive(
     {
         let mut is_revived = !needs_force || reset.is_some_and(StepReset::is_forced);
         if is_revived && let Some(key) = &key {
-            // `take_key` returns the live job that has the key, if there is one.
-            is_revived = take_key(conn, queue_id, key, None, now)?.is_none();
+            let holder = take_key(conn, queue_id, key, None, now)?;
+            is_revived = holder.is_none();
         }
         let part_end = if is_revived { job } else { job - 1 };
         redriven += revive(conn, queue_id, &(first..=part_end), reset, now)?;
@@ -258,8 +253,7 @@ fn move_all(
 
         let before = moved;
         for job in jobs {
-            // `true` also takes an expired job away from its worker.
-            moved += u64::from(move_if_dead(conn, queue, &job, now, true)?.is_some());
+            moved += u64::from(move_if_dead(conn, queue, &job, now, DeathCheck::AtSweep)?.is_some());
         }
         if moved == before {
             return Ok(moved);

@@ -9,7 +9,7 @@ use esker_coord_api::{
 use crate::{
     SqliteEngine,
     admin::rewind,
-    queues::{self, Children, claims, dead, exchange, idempotency, journal, keyed, places, settings},
+    queues::{self, Children, claims, dead, exchange, idempotency, journal, keyed, places, polls, settings},
     workflows::repair,
 };
 
@@ -67,7 +67,7 @@ impl QueueEngine for SqliteEngine {
 
     fn next_ready(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>> {
         self.read_at(move |snapshot, now| {
-            let next = claims::next_ready(snapshot.connection(), &queue, now)?;
+            let next = polls::next_ready(snapshot.connection(), &queue, now)?;
             Ok(next.map(|at| NextTime::new(at, now)))
         })
     }
@@ -115,7 +115,7 @@ impl QueueEngine for SqliteEngine {
         self.read_at(move |snapshot, now| {
             queues
                 .iter()
-                .map(|queue| claims::poll(snapshot.connection(), queue, now))
+                .map(|queue| polls::poll(snapshot.connection(), queue, now))
                 .collect()
         })
     }

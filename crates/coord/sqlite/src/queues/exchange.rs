@@ -1,7 +1,4 @@
 //! Acknowledgements and claims in one commit (CQ-20).
-//!
-//! In an *exchange*, a worker acknowledges the jobs that it has finished, and claims new ones from one or more
-//! queues. To *acknowledge* a job is to mark it as done, and to *claim* one is to reserve it for this worker.
 
 use std::{
     collections::HashSet,
@@ -11,17 +8,16 @@ use std::{
 use esker_coord_api::{Exchange, ExchangeReply, Name, Result};
 use rusqlite::Connection;
 
-use super::claims;
+use super::{claims, polls};
 use crate::{Error, Savepoint, SqliteEngine, queues};
 
 /// Carries out an exchange. It writes nothing if there is nothing to acknowledge and no queue has work.
 pub(crate) async fn run(engine: &SqliteEngine, exchange: Exchange) -> Result<ExchangeReply> {
     let requests = &exchange.claims;
-    // `engine.busy` is the `BusyQueues` below: the queues that probably have work.
     let is_idle = exchange.acks.is_empty()
         && !requests
             .iter()
-            .any(|request| engine.busy.contains(&request.queue));
+            .any(|request| engine.busy_queues.contains(&request.queue));
 
     // An idle worker checks with a read first, so that it never takes the write lock (CQ-08).
     if is_idle {
@@ -36,7 +32,7 @@ pub(crate) async fn run(engine: &SqliteEngine, exchange: Exchange) -> Result<Exc
 
     // The write reads the clock again, because the wait for the lock can be long. With the earlier time, a
     // claim could have expired before the worker gets it.
-    let busy = engine.busy.clone();
+    let busy = engine.busy_queues.clone();
     engine
         .write_at(move |tx, now| write(tx, &exchange, &busy, now))
         .await
@@ -44,7 +40,7 @@ pub(crate) async fn run(engine: &SqliteEngine, exchange: Exchange) -> Result<Exc
 
 fn any_has_work(conn: &Connection, queues: &[Name], now: i64) -> Result<bool, Error> {
     for queue in queues {
-        if claims::has_work(conn, queue, now)? {
+        if polls::has_work(conn, queue, now)? {
             return Ok(true);
         }
     }
@@ -64,7 +60,6 @@ fn write(
     }
 
     for request in &exchange.claims {
-        // `token` is a random number that is stored with the new claims, and identifies them.
         let claimed = claims::claim(tx.connection(), request, &exchange.worker, exchange.token, now)?;
         busy.note(&request.queue, claimed.jobs.len() >= request.count);
         reply.claims.push(claimed);
@@ -78,8 +73,7 @@ fn write(
 pub(crate) struct BusyQueues(Arc<Mutex<HashSet<Name>>>);
 
 impl BusyQueues {
-    /// The most queues that are remembered.
-    const MOST: usize = 1024;
+    const MAX_QUEUES: usize = 1024;
 
     fn contains(&self, queue: &Name) -> bool {
         self.0
@@ -92,7 +86,7 @@ impl BusyQueues {
         let mut queues = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !busy {
             queues.remove(queue);
-        } else if queues.len() < Self::MOST {
+        } else if queues.len() < Self::MAX_QUEUES {
             queues.insert(queue.clone());
         }
     }

@@ -1,7 +1,6 @@
 //! Idempotency keys (CJ-32). `idempotency.sql` has their table, and applies them in plain SQL.
 //!
-//! An idempotency key names a request: an enqueue with a known key returns the first job's id. The key lasts while
-//! that job is live (waiting or running) or dead (failed permanently), and for `ttl_s` seconds after it has ended.
+//! A key lasts while its job is live or dead, and for `ttl_s` seconds after it has ended.
 //!
 //! If `has_ended` is set, `due_at` is the key's expiry. Otherwise it is the time at which a sweep checks that the job
 //! still exists, because a job can also vanish without an acknowledgement, for example by a cancellation.
@@ -13,7 +12,7 @@ use rusqlite::{Connection, OptionalExtension, ToSql, params};
 pub(crate) const FIRST_JOB: &str = "SELECT job_id FROM esker_idempotency_keys \
      WHERE queue_id = ?1 AND idempotency_key = ?2 AND (NOT has_ended OR due_at > ?3)";
 const REMEMBER: &str = "INSERT OR REPLACE INTO esker_idempotency_keys VALUES (?1, ?2, ?3, ?4, false, ?5)";
-/// Deletes a job that is done, if the worker's hold on it (its *claim*) is still valid. `?5` is the current time.
+/// Deletes a job that is done, if its claim is still valid at the time `?5`.
 const ACK: &str = "DELETE FROM esker_jobs \
      WHERE id = ?1 AND queue_id = ?2 AND token = ?3 AND worker = ?4 AND claim_expires_at >= ?5";
 /// Starts the expiry of a job's key. Takes the parameters of `ACK`. The cast makes the sum saturate.

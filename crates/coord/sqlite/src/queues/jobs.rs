@@ -1,34 +1,15 @@
-//! The rows of jobs: reading, inserting, and moving them between the live and the dead ones.
+//! The rows of jobs: reading them, and moving them from the live to the dead ones.
 //!
-//! A job is *live* until it is acknowledged, cancelled or *dead* (failed permanently). A *claim* is a worker's temporary
-//! hold on it. A job's optional keys are in `esker_job_keys`:
-//!
-//! - A *unique key* deduplicates: only one job of a queue holds it at a time. A job gives it up when it starts, unless
-//!   `key_until_done` is set. The key then moves to the column `former_key`.
-//! - Jobs with the same *serial key* or *tenant* (a customer) share a limited number of *slots*, and only a job with a
-//!   slot can be claimed. To *settle* the key or tenant is to decide which of its jobs have a slot. The others are in
-//!   the state `waiting`.
-//!
-//! Those rules are triggers on views, so that plain SQL can use them too. An insert into `esker_take_key`,
-//! `esker_settle_key`, `esker_settle_tenant` or `esker_rejoin_tenant` stores no row, and acts as a procedure call.
-//!
-//! An *idempotency key* names a request to enqueue, and is remembered even after its job is done. A *step* is a part of
-//! a job whose result is saved. The column `in_journal` says that the job's changes are recorded in its queue's
-//! *journal*, a stream. `boundary` is the due time for which a schedule has enqueued the job.
-
-use std::collections::BTreeSet;
+//! The column `in_journal` says that the job's changes are recorded in its queue's journal.
 
 use esker_coord_api::{
-    CheckedJob, Claim, Crash, Job, JobOptions, JobState, LocalName, Name, Payload, QueueOptions,
-    death_reason, is_claimable, last_attempt_error, last_error,
+    Claim, Crash, Job, JobState, LocalName, Name, Payload, QueueOptions, death_reason, is_claimable,
+    last_attempt_error, last_error,
 };
 use rusqlite::{Connection, OptionalExtension, Row, params, types::Type};
 
-use super::{
-    idempotency,
-    state::{State, state},
-};
-use crate::{Error, workflows::steps};
+use super::{keys::leave_keys, state::State};
+use crate::workflows::steps;
 
 /// The size in bytes up to which a payload is kept in its job's row.
 pub(crate) const MAX_INLINE_BYTES: usize = 1024;
@@ -54,7 +35,8 @@ macro_rules! live_jobs_without_payload {
     };
 }
 
-/// The column list of the two macros above. `read_live`, `read_crash` and `common` read the columns by position.
+/// The column list of the two macros above. `read_live`, `read_crash` and `read_shared_columns` read the columns by
+/// position.
 macro_rules! select_live {
     ($payload:expr, $($rest:tt)+) => {
         concat!(
@@ -102,44 +84,7 @@ macro_rules! queue_id_of {
 pub(crate) use queue_id_of;
 
 pub(crate) const FIND_QUEUE: &str = "SELECT id FROM esker_queues WHERE name = ?1";
-const QUEUE_OF_NEW: &str = "SELECT id, keeps_journal, (SELECT gate ->> '$.settings.job_options' FROM esker_queue_settings WHERE queue_id = id) \
-     FROM esker_queues WHERE name = ?1";
 const ADD_QUEUE: &str = "INSERT INTO esker_queues (name) VALUES (?1)";
-/// Reserves `?1` job ids, and returns the last.
-pub(crate) const NEXT_IDS: &str = "UPDATE esker_job_ids SET last_id = last_id + ?1 RETURNING last_id";
-/// Stores a new job. `?13` is true if it needs a slot, and so begins as `waiting`.
-pub(crate) const INSERT: &str = concat!(
-    "INSERT INTO esker_jobs (id, queue_id, state, priority, run_at, attempts, max_attempts, visibility_timeout_s, \
-     backoff_base_s, dead_letter_retention_s, created_at, expires_at, boundary, payload, in_journal, trace_context, options) \
-     VALUES (?1, ?2, iif(?13, ",
-    state!(Waiting),
-    ", ",
-    state!(Pending),
-    "), ?3, ?4, 0, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?14, ?15, ?16)"
-);
-/// A new job waits for its serial key if it has one, and otherwise for its tenant.
-const INSERT_KEYS: &str = "INSERT INTO esker_job_keys (job_id, queue_id, unique_key, key_until_done, serial_key, \
-     serial_limit, run_at, waits, tenant, tenant_limit, tenant_waits, key_space) \
-     SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?5 IS NOT NULL, ?8, ?9, iif(?8 IS NOT NULL AND ?5 IS NULL, 1, NULL), key_space \
-     FROM esker_queues WHERE id = ?2";
-const SETTLE_TENANT: &str =
-    "INSERT INTO esker_settle_tenant SELECT key_space, ?2, ?3 FROM esker_queues WHERE id = ?1";
-const REJOIN_TENANT: &str = "INSERT INTO esker_rejoin_tenant VALUES (?1)";
-const DELETE_KEYS: &str = "DELETE FROM esker_job_keys WHERE job_id = ?1";
-/// Requests a unique key. `on_repeat` says what to do if another job holds the key.
-const TAKE_KEY: &str = "INSERT INTO esker_take_key (queue_id, unique_key, on_repeat, run_at, expires_at, taken_at) \
-     VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
-/// The result of `TAKE_KEY`: the job that keeps the unique key, or null if the key is free.
-const STANDING: &str = "SELECT standing_id FROM esker_job_ids";
-/// A job's serial key with its limit, and whether the job has a tenant.
-const SERIAL: &str =
-    "SELECT serial_key, serial_limit, tenant IS NOT NULL FROM esker_job_keys WHERE job_id = ?1";
-const SETTLE_JOB: &str = "INSERT INTO esker_settle_key \
-     SELECT key_space, serial_key, serial_limit FROM esker_job_keys WHERE job_id = ?1 AND serial_key IS NOT NULL";
-pub(crate) const SETTLE: &str =
-    "INSERT INTO esker_settle_key SELECT key_space, ?2, ?3 FROM esker_queues WHERE id = ?1";
-pub(crate) const INSERT_PAYLOAD: &str = "INSERT INTO esker_job_payloads (job_id, payload) VALUES (?1, ?2)";
-/// For [`features_in_use`].
 pub(crate) const FEATURES_IN_USE: &str = "SELECT EXISTS (SELECT 1 FROM esker_job_payloads), EXISTS (SELECT 1 FROM esker_job_keys), \
      EXISTS (SELECT 1 FROM esker_job_steps NOT INDEXED), EXISTS (SELECT 1 FROM esker_queue_settings)";
 pub(crate) const DELETE: &str = "DELETE FROM esker_jobs WHERE id = ?1 AND queue_id = ?2";
@@ -179,106 +124,6 @@ pub(crate) fn find_or_add_queue(conn: &Connection, queue: &Name) -> rusqlite::Re
     Ok(conn.last_insert_rowid())
 }
 
-/// Stores jobs, and returns their ids in order. A job whose unique key or idempotency key is taken gets the
-/// id of the job that has the key (CJ-12).
-pub(crate) fn insert(
-    conn: &Connection,
-    queue: &Name,
-    jobs: &[CheckedJob],
-    now: i64,
-) -> Result<Vec<i64>, Error> {
-    let count = i64::try_from(jobs.len()).unwrap_or(i64::MAX);
-    let found = conn
-        .prepare_cached(QUEUE_OF_NEW)?
-        .query_one([queue.as_str()], |row| row.try_into());
-    let (queue_id, in_journal, declared): (i64, Option<bool>, Option<String>) = match found.optional()? {
-        Some(found) => found,
-        None => (find_or_add_queue(conn, queue)?, None, None),
-    };
-    let declared: Option<JobOptions> = declared.and_then(|json| serde_json::from_str(&json).ok());
-    let completed: Option<Vec<_>> = declared.map(|declared| {
-        jobs.iter()
-            .map(|job| job.with_declared(queue, &declared))
-            .collect()
-    });
-    let jobs = completed.as_deref().unwrap_or(jobs);
-    let queue = queue_id;
-
-    // Reserve an id for each job. A duplicate leaves its id unused, and reports that of the existing job.
-    let last: i64 = conn
-        .prepare_cached(NEXT_IDS)?
-        .query_one([count], |row| row.get(0))?;
-    let mut ids: Vec<i64> = (last - count + 1..=last).collect();
-
-    let mut insert = conn.prepare_cached(INSERT)?;
-    for (job, id) in jobs.iter().zip(&mut ids) {
-        if let Some(key) = job.extras.idempotency()
-            && let Some(first) = idempotency::take(conn, queue, key, *id, now)?
-        {
-            *id = first;
-            continue;
-        }
-
-        let unique = job.keys.unique();
-        if let Some((key, _)) = unique
-            && let Some(standing) = take_key(conn, queue, key, Some(job), now)?
-        {
-            *id = standing;
-            continue;
-        }
-
-        let serial = job.keys.serial();
-        let tenant = &job.extras.tenant;
-        insert.execute(params![
-            *id,
-            queue,
-            job.priority,
-            job.run_at(now),
-            job.options.max_attempts,
-            job.options.visibility_timeout_s,
-            job.options.backoff_base_s,
-            job.options.dead_letter_retention_s,
-            now,
-            job.expires_at(now),
-            job.boundary,
-            inline(conn, *id, &job.payload)?,
-            serial.is_some() || tenant.is_some(),
-            in_journal,
-            job.trace_context,
-            job.extras.to_json(),
-        ])?;
-
-        if unique.is_some() || serial.is_some() || tenant.is_some() {
-            conn.prepare_cached(INSERT_KEYS)?.execute(params![
-                *id,
-                queue,
-                unique.map(|(key, _)| key),
-                unique.map(|(_, until_done)| until_done),
-                serial.map(|(key, _)| key),
-                serial.map(|(_, limit)| limit),
-                job.run_at(now),
-                tenant,
-                job.extras.tenant_limit,
-            ])?;
-        }
-    }
-
-    // Jobs with a serial key or a tenant were stored as waiting. Which of them can be claimed is decided once
-    // for each key and tenant, not once for each job.
-    let serials: BTreeSet<(&str, i64)> = jobs.iter().filter_map(|job| job.keys.serial()).collect();
-    for (key, limit) in serials {
-        settle(conn, queue, key, limit)?;
-    }
-    let tenants = jobs
-        .iter()
-        .filter_map(|job| job.extras.tenant.as_ref().zip(job.extras.tenant_limit));
-    for (tenant, limit) in BTreeSet::from_iter(tenants) {
-        conn.prepare_cached(SETTLE_TENANT)?
-            .execute(params![queue, tenant, limit])?;
-    }
-    Ok(ids)
-}
-
 /// Which optional features the store uses at present. A caller can skip the statements for the unused ones.
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct FeaturesInUse {
@@ -303,70 +148,6 @@ pub(crate) fn features_in_use(conn: &Connection) -> rusqlite::Result<FeaturesInU
     })
 }
 
-/// Deletes the keys of a job that has ended, and unblocks the next job with its serial key or its tenant.
-/// Returns whether it had either.
-pub(crate) fn leave_keys(conn: &Connection, queue: i64, id: i64) -> rusqlite::Result<bool> {
-    let keys: Option<(Option<String>, Option<i64>, bool)> = conn
-        .prepare_cached(SERIAL)?
-        .query_one([id], |row| row.try_into())
-        .optional()?;
-    let Some((key, limit, has_tenant)) = keys else {
-        return Ok(false);
-    };
-
-    conn.prepare_cached(DELETE_KEYS)?.execute([id])?;
-    if let (Some(key), Some(limit)) = (&key, limit) {
-        settle(conn, queue, key, limit)?;
-    }
-    Ok(key.is_some() || has_tenant)
-}
-
-/// Makes a pending job compete for its tenant's slots again, if it has a tenant (CQ-16).
-pub(crate) fn rejoin_tenant(conn: &Connection, id: i64) -> rusqlite::Result<()> {
-    conn.prepare_cached(REJOIN_TENANT)?.execute([id]).map(drop)
-}
-
-/// Settles the serial key of a job, if it has one.
-pub(crate) fn settle_job(conn: &Connection, id: i64) -> rusqlite::Result<()> {
-    conn.prepare_cached(SETTLE_JOB)?.execute([id]).map(drop)
-}
-
-/// Decides which jobs with a serial key can be claimed, after one was added, ended or moved (CJ-12).
-pub(crate) fn settle(conn: &Connection, queue: i64, key: &str, limit: i64) -> rusqlite::Result<()> {
-    conn.prepare_cached(SETTLE)?
-        .execute(params![queue, key, limit])
-        .map(drop)
-}
-
-/// Takes a unique key for a new job. `job` is `None` for a dead job that becomes live again, which never displaces the
-/// key's holder. Returns the holder's id if it keeps the key, and `None` if the key is free.
-pub(crate) fn take_key(
-    conn: &Connection,
-    queue: i64,
-    key: &str,
-    job: Option<&CheckedJob>,
-    now: i64,
-) -> rusqlite::Result<Option<i64>> {
-    let repeat = job.map_or("skip", |job| job.keys.on_repeat.as_str());
-    let run_at = job.map(|job| job.run_at(now));
-    let expires_at = job.and_then(|job| job.expires_at(now));
-
-    // A trigger makes the decision. It cannot return a value, so it leaves the id in a table.
-    conn.prepare_cached(TAKE_KEY)?
-        .execute(params![queue, key, repeat, run_at, expires_at, now])?;
-    conn.prepare_cached(STANDING)?.query_one([], |row| row.get(0))
-}
-
-/// The payload for the job's row, or `None` for a large one, which this stores in its own table.
-fn inline<'p>(conn: &Connection, id: i64, payload: &'p Payload) -> rusqlite::Result<Option<&'p [u8]>> {
-    let bytes = payload.as_bytes();
-    if bytes.len() <= MAX_INLINE_BYTES {
-        return Ok(Some(bytes));
-    }
-    conn.prepare_cached(INSERT_PAYLOAD)?.execute(params![id, bytes])?;
-    Ok(None)
-}
-
 /// Moves a live job to the dead ones (CQ-05).
 pub(crate) fn move_to_dead(
     conn: &Connection,
@@ -387,17 +168,24 @@ pub(crate) fn move_to_dead(
     steps::end(conn, job.id, "dead", now)
 }
 
+/// The occasion on which a job may be found dead.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum DeathCheck {
+    /// An expired job lives while a worker has a valid claim on it.
+    AtClaim,
+    /// An expired job dies even then.
+    AtSweep,
+}
+
 /// Moves a live job to the dead ones if it has expired or has used its last attempt. If it did, returns the job's error.
-///
-/// With `sweep`, an expired job dies even while a worker has a valid claim on it.
 pub(crate) fn move_if_dead(
     conn: &Connection,
     queue: i64,
     job: &Job,
     now: i64,
-    sweep: bool,
+    check: DeathCheck,
 ) -> rusqlite::Result<Option<String>> {
-    let error = match death_reason(job, now, sweep) {
+    let error = match death_reason(job, now, check == DeathCheck::AtSweep) {
         None => return Ok(None),
         // Keep the error of the last attempt in the message.
         Some(last_error::MAX_ATTEMPTS) => last_attempt_error(None, job.last_error.clone()),
@@ -481,7 +269,7 @@ pub(crate) fn read_live(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
         claimed_at: row.get(14)?,
         claim_expires_at: row.get(15)?,
         trace_context: row.get(16)?,
-        ..common(row, queue)?
+        ..read_shared_columns(row, queue)?
     })
 }
 
@@ -497,18 +285,17 @@ pub(crate) fn read_dead(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
         tenant: row.get(14)?,
         serial_key: row.get(15)?,
         unique_key: row.get(16)?,
-        ..common(row, queue)?
+        ..read_shared_columns(row, queue)?
     })
 }
 
-/// The size of a job's payload, which counts against the size limit of a page.
 pub(crate) fn payload_bytes(job: &rusqlite::Result<Job>) -> usize {
     job.as_ref().map_or(0, |job| job.payload.as_bytes().len())
 }
 
 /// Reads the first 13 columns, which live and dead jobs share. The caller fills in the other fields, and `read_live`
 /// replaces the state.
-fn common(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
+fn read_shared_columns(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
     Ok(Job {
         id: row.get(0)?,
         queue: queue.clone(),

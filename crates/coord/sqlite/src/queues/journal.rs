@@ -1,9 +1,7 @@
 //! The journals of queues (CJ-15). The triggers of `journal.sql` write them.
 //!
-//! A *journal* is a stream that records each state change of a queue's jobs, as one event at an increasing *offset*. A
-//! database file gets the triggers only when a queue first keeps a journal. A *report* is the progress or the result
-//! that a job's handler sends. It goes to the journal, and to the parent job that has spawned the job, if there is one.
-//! A `Claim` is a worker's expiring hold on a job, and only a claim that is still valid may report.
+//! A database file gets the triggers only when a queue first keeps a journal. A report goes to the journal, and to the
+//! job's parent if it has one. Only a claim that is still valid may report.
 
 use esker_coord_api::{Budget, Claim, Name, Payload, StreamEvent};
 use rusqlite::{Connection, params};
@@ -17,12 +15,10 @@ const HAS_TRIGGERS: &str =
 /// Sets whether the queue `?1` keeps a journal, and writes nothing if it has that setting already.
 const KEEP: &str =
     "UPDATE esker_queues SET keeps_journal = ?2 WHERE id = ?1 AND ifnull(keeps_journal, 0) <> ?2";
-/// The journal's events of the job `?1` after the offset `?2`. The column `stream_and_offset` has the stream's id in
-/// its high bits, and the offset in its low 40 bits. The mask is `MAX_OFFSET`, which is 2^40 - 1.
+/// The journal's events of the job `?1` after the offset `?2`.
 pub(crate) const CHANGES: &str = "SELECT stream_and_offset, created_at, payload FROM esker_stream_events \
      WHERE job_id = ?1 AND job_id IS NOT NULL AND stream_and_offset & 1099511627775 > ?2 ORDER BY stream_and_offset";
-/// Appends the report `?2` to the journal, if the job `?1` is in one. The view `esker_add_change` stores nothing: its
-/// trigger turns each inserted row into an event of the journal.
+/// Appends the report `?2` to the journal, if the job `?1` is in one.
 const REPORT: &str = "INSERT INTO esker_add_change (queue_id, job_id, change) SELECT queue_id, id, json_object('job', id, \
      'state', 'processing', 'attempts', attempts, 'worker', worker, 'error', last_error, 'report', json(?2)) \
      FROM esker_jobs WHERE id = ?1 AND in_journal";

@@ -1,7 +1,4 @@
 //! Finding the job that has a key, with or without an enqueue (CJ-40, CJ-41).
-//!
-//! Two kinds of keys deduplicate enqueues. A unique key is held by one live job at a time. An idempotency key is also
-//! remembered for a while after its job has ended.
 
 use esker_coord_api::{CheckedJob, Enqueued, KeyKind, Name};
 use rusqlite::{Connection, OptionalExtension, params};

@@ -53,10 +53,11 @@ pub(crate) fn unused(conn: &Connection, queue: &Name, now: i64) -> Result<Vec<i6
     let mut holders = conn.prepare_cached(UNCLAIMED_HOLDERS)?;
 
     let mut unused = Vec::new();
-    let mut line = (String::new(), 0);
+    let mut last_tenant = String::new();
+    let mut last_limit = 0;
     while unused.len() < MAX_UNUSED_PLACES
         && let Some((tenant, limit, run_at, key_space)) = next_line
-            .query_one(params![queue, line.0, line.1], |row| {
+            .query_one(params![queue, last_tenant, last_limit], |row| {
                 <(String, i64, i64, i64)>::try_from(row)
             })
             .optional()?
@@ -67,7 +68,8 @@ pub(crate) fn unused(conn: &Connection, queue: &Name, now: i64) -> Result<Vec<i6
                 unused.push(holder?);
             }
         }
-        line = (tenant, limit);
+        last_tenant = tenant;
+        last_limit = limit;
     }
     Ok(unused)
 }

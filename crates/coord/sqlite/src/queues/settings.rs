@@ -1,13 +1,11 @@
 //! The settings of queues (CQ-11 to CQ-14).
 //!
 //! A queue's *gate* is one JSON value with its settings and the state of its limits. It decides how many jobs a claim
-//! (a worker taking jobs) gets. The JSON also records the *owners* of each setting: the apps that declare it, and
-//! whether an operator has overridden it.
+//! gets. The JSON also records the *owners* of each setting: the apps that declare it, and whether an operator has
+//! overridden it.
 //!
-//! A job can have a *serial key* and a *tenant* (a customer). Jobs with the same key or tenant share a limited number
-//! of *slots*, and a job can be claimed only while it has its slots. In a *fair* queue, a job that gains its slots is
-//! put in the next *round*, behind the jobs that are already due, so that keys and tenants take turns. The SQL calls a
-//! round `turn`.
+//! In a *fair* queue, a job that gains its places is put in the next *round*, behind the jobs that are already due, so
+//! that serial keys and tenants take turns. The SQL calls a round `turn`.
 
 use esker_coord_api::{
     Controls, Gate, MAX_TURNS_PER_CLAIM, Name, Owners, QueueSettings, ScheduleOptions, SettingOwners,
@@ -43,10 +41,7 @@ pub(crate) const VALID_CLAIMS: &str = concat!(
     state!(ExpiredClaim),
     ") AND claim_expires_at >= ?2"
 );
-/// Finds the unclaimed jobs (`token IS NULL`) that are due at the time `?2` and have their slots, but no round yet.
-///
-/// `waits` is 0 unless a job waits for its serial key. `tenant_waits` is 1 while it waits for its tenant, and null
-/// without a tenant. `CROSS JOIN` makes SQLite read the table of keys first.
+/// Finds the unclaimed jobs (`token IS NULL`) that are due at the time `?2` and have their places, but no round yet.
 pub(crate) const WITHOUT_ROUND: &str = "SELECT id FROM esker_job_keys k INDEXED BY esker_job_keys_without_turn \
      CROSS JOIN esker_jobs j ON id = job_id WHERE k.queue_id = ?1 AND ifnull(serial_key, tenant) IS NOT NULL AND waits = 0 \
      AND has_turn = 0 AND tenant_waits IS NOT 1 AND k.run_at <= ?2 AND j.run_at <= ?2 AND token IS NULL ORDER BY k.run_at, job_id";
@@ -55,7 +50,6 @@ const GIVE_ROUND: &str = "UPDATE esker_jobs SET run_at = ?2, turn = ?3 WHERE id 
 /// Notes that a job has its round, so that `WITHOUT_ROUND` does not find it again.
 const NOTE_ROUND: &str = "UPDATE esker_job_keys SET has_turn = 1 WHERE job_id = ?1";
 
-/// Reads a queue's gate: its settings, and the state of its rate limit and of its fair order.
 pub(crate) fn gate(conn: &Connection, queue: i64) -> rusqlite::Result<Gate> {
     Ok(conn
         .prepare_cached(FIND)?
@@ -124,22 +118,31 @@ pub(crate) fn owners(conn: &Connection) -> Result<Owners, Error> {
     Ok(all)
 }
 
-/// Returns the number of valid claims and their earliest deadline. Only a concurrency limit needs them, so a queue
-/// without one gets `(0, None)`.
-pub(crate) fn held(
+#[derive(Default)]
+pub(crate) struct ValidClaims {
+    pub(crate) count: i64,
+    pub(crate) first_deadline: Option<i64>,
+}
+
+/// Only a concurrency limit needs the claims, so a queue without one gets the default.
+pub(crate) fn valid_claims(
     conn: &Connection,
     queue: i64,
     gate: &Gate,
     now: i64,
-) -> rusqlite::Result<(i64, Option<i64>)> {
+) -> rusqlite::Result<ValidClaims> {
     if gate.settings.concurrency.is_none() {
-        return Ok((0, None));
+        return Ok(ValidClaims::default());
     }
-    conn.prepare_cached(VALID_CLAIMS)?
-        .query_one([queue, now], |row| Ok((row.get(0)?, row.get(1)?)))
+    conn.prepare_cached(VALID_CLAIMS)?.query_one([queue, now], |row| {
+        Ok(ValidClaims {
+            count: row.get(0)?,
+            first_deadline: row.get(1)?,
+        })
+    })
 }
 
-/// Puts the jobs that have gained their slots in the next round, behind the jobs that were ready before (CQ-14).
+/// Puts the jobs that have gained their places in the next round, behind the jobs that were ready before (CQ-14).
 pub(crate) fn assign_round(conn: &Connection, queue: i64, gate: &Gate, now: i64) -> rusqlite::Result<()> {
     let mut find = conn.prepare_cached(WITHOUT_ROUND)?;
     let jobs = find

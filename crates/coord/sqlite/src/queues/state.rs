@@ -1,6 +1,4 @@
 //! The states of a live job in SQL. All statements take the texts from here.
-//!
-//! A job is *live* until it is done, cancelled or dead. A *claim* is a worker's hold on it until a deadline.
 
 /// The SQL literal of a [`State`], for `concat!`.
 macro_rules! state {
@@ -65,8 +63,7 @@ pub(crate) enum State {
     FinalAttempt,
     /// The deadline has passed, and a later attempt to claim jobs has noticed that. The job can be claimed again.
     ExpiredClaim,
-    /// Not claimable yet, because earlier jobs fill a concurrency limit: that of its serial key, whose jobs run in
-    /// sequence, or that of its tenant (CJ-12).
+    /// Not claimable yet, because it has no place of its serial key or its tenant (CJ-12).
     Waiting,
 }
 

@@ -37,12 +37,10 @@ impl ScheduleEngine for SqliteEngine {
         app: String,
         declaration: Option<i64>,
     ) -> BoxFuture<'_, Result<bool>> {
-        // The app no longer declares the schedule, which is removed unless another app does.
         self.write_at(move |tx, _| schedules::retract(tx, &name, &app, declaration))
     }
 
     fn rewind_schedules(&self) -> BoxFuture<'_, Result<()>> {
-        // Corrects the schedules that lie too far ahead, because the clock was set back.
         self.write_at(|tx, now| rewind::rewind_schedules(tx.connection(), now))
     }
 }

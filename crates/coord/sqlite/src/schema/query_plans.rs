@@ -6,7 +6,7 @@ use super::in_memory;
 use crate::{
     admin::{details, inspect, slices},
     locks,
-    queues::{self, claims, dead, jobs, places, settings},
+    queues::{self, claims, dead, expired, jobs, new_jobs, places, polls, settings},
     schedules, streams,
     worker::maintenance,
 };
@@ -48,7 +48,7 @@ fn cq_08_each_statement_of_a_claim_is_one_search_of_its_key() {
             "SEARCH esker_queues USING COVERING INDEX sqlite_autoindex_esker_queues_1 (name=?)".to_owned(),
         ),
         (
-            claims::EXPIRED_CLAIMS,
+            expired::EXPIRED_CLAIMS,
             format!("{claimed} (queue_id=? AND state=? AND claim_expires_at<?); {key_of_job}"),
         ),
         (
@@ -56,20 +56,20 @@ fn cq_08_each_statement_of_a_claim_is_one_search_of_its_key() {
             format!("{claimed} (queue_id=? AND state=? AND claim_expires_at>?)"),
         ),
         (
-            claims::NEXT_EXPIRY,
+            expired::NEXT_EXPIRY,
             "SEARCH esker_jobs USING COVERING INDEX esker_jobs_claimed \
              (queue_id=? AND state=? AND claim_expires_at>? AND claim_expires_at<?)"
                 .into(),
         ),
         (
-            claims::EXPIRED_IN_SECOND,
+            expired::EXPIRED_IN_SECOND,
             format!("{claimed} (queue_id=? AND state=? AND claim_expires_at=?)"),
         ),
         (
-            claims::EXPIRED_JOBS,
+            expired::EXPIRED_JOBS,
             format!("{expiring} (queue_id=? AND state=? AND expires_at<?); {key_of_job}"),
         ),
-        (claims::MARK_CLAIM_EXPIRED, job.into()),
+        (expired::MARK_CLAIM_EXPIRED, job.into()),
         (claims::FIRST_PRIORITY, format!("{priorities} (queue_id=?)")),
         (
             claims::NEXT_PRIORITY,
@@ -81,15 +81,15 @@ fn cq_08_each_statement_of_a_claim_is_one_search_of_its_key() {
         ),
         (claims::CLAIM, job.into()),
         (
-            claims::FIRST_READY,
+            polls::FIRST_READY,
             format!("{claimable} (queue_id=? AND priority=?); {key_of_job}"),
         ),
         (
-            claims::FIRST_DEADLINE,
+            polls::FIRST_DEADLINE,
             format!("{claimed} (queue_id=? AND state=? AND claim_expires_at>?); {key_of_job}"),
         ),
         (
-            claims::HAS_EXPIRED,
+            polls::HAS_EXPIRED,
             "SCAN CONSTANT ROW; \
              SCALAR SUBQUERY 1; SEARCH esker_jobs USING COVERING INDEX esker_jobs_claimed \
              (queue_id=? AND state=? AND claim_expires_at<?); \
@@ -111,7 +111,7 @@ fn cq_08_each_statement_of_a_claim_is_one_search_of_its_key() {
             format!("{job}; SEARCH esker_job_keys USING INTEGER PRIMARY KEY (rowid=?) LEFT-JOIN; {payload}"),
         ),
         // The table has one row.
-        (jobs::NEXT_IDS, "SCAN esker_job_ids".into()),
+        (new_jobs::NEXT_IDS, "SCAN esker_job_ids".into()),
         // The scan ends at the first row.
         (
             jobs::FEATURES_IN_USE,
@@ -173,8 +173,8 @@ fn cq_08_no_other_statement_scans_or_sorts_a_table_that_grows() {
         dead::REDRIVE,
         dead::REDRIVE_PAYLOADS,
         dead::DELETE,
-        details::DUE,
-        details::NOT_DUE,
+        details::READY,
+        details::SCHEDULED,
         details::WAITING,
         details::RUNNING,
         details::ALL_DEAD,
@@ -199,8 +199,8 @@ fn cq_08_no_other_statement_scans_or_sorts_a_table_that_grows() {
         inspect::STREAMS,
         inspect::CONSUMERS,
         inspect::SCHEDULES,
-        jobs::INSERT,
-        jobs::INSERT_PAYLOAD,
+        new_jobs::INSERT,
+        new_jobs::INSERT_PAYLOAD,
         jobs::DEAD,
         locks::FIND,
         locks::TAKE,

@@ -1,12 +1,7 @@
 //! The failures, lag and deletion of consumers (CS-15 to CS-19, CI-23).
 //!
-//! A stream is an append-only log, and an event's *offset* is its position in it. A *consumer* is a named reader of a
-//! stream. Its saved offset is that of the last event that it has handled. Its last failure is stored with the saved
-//! offset of that moment, and is *current* only while the two offsets are equal.
-//!
-//! Offsets are consecutive, except after a restore, when the stream's counter *jumps* past the offsets that may have
-//! been lost. All streams share one table of events. Its key, `stream_and_offset`, is `(stream id << 40) | offset`.
-//! `MAX_OFFSET`, which is 2^40 - 1 or 1099511627775, is both the highest offset and the mask that extracts one.
+//! A consumer's last failure is stored with the saved offset of that moment, and is *current* only while the two
+//! offsets are equal. Offsets are consecutive, except where the stream's counter has jumped.
 
 use esker_coord_api::{
     ConsumerChange, ConsumerDeletion, ConsumerFailure, ConsumerQuery, ConsumerStatus, LocalName, Name,
@@ -199,7 +194,6 @@ pub(crate) fn delete_with_stream(tx: &mut Savepoint<'_>, stream: &Name) -> Resul
     }
     let deleted = trim_to(conn, stream, i64::MAX)?;
 
-    // Tell the readers that wait for this stream to read again.
     tx.wake(&channels::stream(stream));
     Ok(deleted)
 }
@@ -223,41 +217,67 @@ pub(crate) fn statuses(
     };
 
     let mut statement = conn.prepare_cached(sql)?;
-    let found = statement.query_map(values, |row| status(conn, row, now))?;
+    let found = statement.query_map(values, |row| status(conn, StatusRow::read(row)?, now))?;
     Ok(found.collect::<rusqlite::Result<_>>()?)
 }
 
-/// Reads a row of `statuses!`, whose columns are:
-///
-/// - 0 to 3: the stream's id, name, `last_offset` and `resumed_at`;
-/// - 4 and 5: the consumer's name and saved offset;
-/// - 6 and 7: the key and the time of its next stored event, or null;
-/// - 8 to 10: its current failure or null, its version, and whether it is paused.
-fn status(conn: &Connection, row: &Row<'_>, now: i64) -> rusqlite::Result<ConsumerStatus> {
-    let counters = StreamCounters {
-        id: row.get(0)?,
-        last_offset: row.get(2)?,
-        resumed_at: row.get(3)?,
-    };
-    let offset = row.get(5)?;
+/// A row of `statuses!`.
+struct StatusRow {
+    stream: String,
+    counters: StreamCounters,
+    consumer: String,
+    offset: i64,
+    /// `None` if no stored event follows the offset.
+    next_event_key: Option<i64>,
+    next_published_at: Option<i64>,
+    current_failure: Option<String>,
+    version: i64,
+    is_paused: bool,
+}
+
+impl StatusRow {
+    fn read(row: &Row<'_>) -> rusqlite::Result<Self> {
+        Ok(Self {
+            stream: row.get(1)?,
+            counters: StreamCounters {
+                id: row.get(0)?,
+                last_offset: row.get(2)?,
+                resumed_at: row.get(3)?,
+            },
+            consumer: row.get(4)?,
+            offset: row.get(5)?,
+            next_event_key: row.get(6)?,
+            next_published_at: row.get(7)?,
+            current_failure: row.get(8)?,
+            version: row.get(9)?,
+            is_paused: row.get(10)?,
+        })
+    }
+}
+
+fn status(conn: &Connection, row: StatusRow, now: i64) -> rusqlite::Result<ConsumerStatus> {
+    let StatusRow { counters, offset, .. } = row;
     // The unread events begin with the next stored one. `lag_after` excludes the offset that it gets, hence the `- 1`.
-    let unread = match row.get::<_, Option<i64>>(6)? {
+    let unread = match row.next_event_key {
         Some(next) => counters.lag_after(conn, (next & MAX_OFFSET) - 1)?,
         None => 0,
     };
 
-    let published_at: Option<i64> = row.get(7)?;
-    let failure: Option<String> = row.get(8)?;
     Ok(ConsumerStatus {
-        stream: row.get(1)?,
-        name: row.get(4)?,
+        stream: row.stream,
+        name: row.consumer,
         offset,
         unread,
         // The rest of the lag is events that were deleted before the consumer read them.
         missed: counters.lag_after(conn, offset)? - unread,
-        lag_s: published_at.map_or(0, |time| now.saturating_sub(time).max(0)),
-        version: row.get(9)?,
-        is_paused: row.get(10)?,
-        failure: failure.as_deref().and_then(ConsumerFailure::from_json),
+        lag_s: row
+            .next_published_at
+            .map_or(0, |time| now.saturating_sub(time).max(0)),
+        version: row.version,
+        is_paused: row.is_paused,
+        failure: row
+            .current_failure
+            .as_deref()
+            .and_then(ConsumerFailure::from_json),
     })
 }

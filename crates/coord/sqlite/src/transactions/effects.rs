@@ -1,7 +1,4 @@
 //! Jobs, events and wakes that commit together with the caller's own rows (CT-02).
-//!
-//! A *write* is a closure that the database handle runs in a savepoint of its next commit. A *wake* is a hint to the
-//! listeners of a channel, sent after that commit. A *consumer* is a named reader of a stream, with a saved offset.
 
 use esker_coord_api::{
     CheckedJob, Job, LocalName, Name, NewEvent, NewJob, OffsetAdvance, Payload, QueueOptions, ReadFrom,
@@ -120,9 +117,8 @@ impl<'t, 'c> Effects<'t, 'c> {
         let consumer = LocalName::new(consumer)?;
 
         let connection = self.savepoint.connection();
-        // The range of saved offsets that the new one may replace.
-        let lower = SavedOffset::below(offset);
-        let saved = streams::save_offset(connection, &stream, &consumer, offset, &lower)?;
+        let replaceable = SavedOffset::below(offset);
+        let saved = streams::save_offset(connection, &stream, &consumer, offset, &replaceable)?;
         saved.check(&stream, offset).map(drop)
     }
 
@@ -130,7 +126,6 @@ impl<'t, 'c> Effects<'t, 'c> {
     /// [`OffsetMoved`](esker_coord_api::Error::OffsetMoved) unless it is at `from` (CS-12).
     pub fn advance_offset(&mut self, stream: &str, consumer: &str, from: i64, to: i64) -> Result<()> {
         let advance = OffsetAdvance::new(stream, consumer, from, to)?;
-        // Fails unless the saved offset is `from`.
         advance.expect(from, self.get_offset(stream, consumer)?)?;
         self.save_offset(stream, consumer, to)
     }

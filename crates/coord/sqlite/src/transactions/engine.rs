@@ -7,7 +7,7 @@ use esker_coord_api::{
 };
 use esker_db_sqlite::HeldTransaction;
 
-use crate::{Error, SqliteEngine, SqliteTransaction, transactions::joined::Joined};
+use crate::{Error, SqliteEngine, SqliteTransaction, transactions::joined::JoinedTransaction};
 
 impl TransactionEngine for SqliteEngine {
     fn begin(&self) -> BoxFuture<'_, Result<Box<dyn EngineTransaction>>> {
@@ -29,7 +29,7 @@ impl TransactionEngine for SqliteEngine {
         if self.is_closed() {
             return Err(esker_coord_api::Error::Closed);
         }
-        Ok(Box::new(Joined::new(
+        Ok(Box::new(JoinedTransaction::new(
             self.database.clone(),
             self.clock.clone(),
             transaction,

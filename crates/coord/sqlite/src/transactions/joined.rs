@@ -4,12 +4,7 @@
 //! So that any driver can run them, all statements take text parameters and return at most one text value. Structured
 //! values travel as JSON, and bytes as hexadecimal text.
 //!
-//! Most writes are inserts into views, such as `esker_enqueue_job`, whose triggers do the work. The views are defined
-//! in the SQL files that `schema.rs` lists.
-//!
-//! A *stream* is a log of events, and an *offset* is a position in it. A *consumer* is a named reader whose offset is
-//! saved. A *claim* is a worker's hold on a job until a deadline, identified by a token. To *acknowledge* a claimed job
-//! is to delete it as done. A *step* is a part of a job whose result is saved.
+//! Most writes are inserts into views, such as `esker_enqueue_job`, which the SQL files in `schema.rs` define.
 
 use std::ops::RangeInclusive;
 
@@ -56,7 +51,6 @@ const CANCELLED: &str = "SELECT CAST(jobs AS TEXT) FROM esker_cancelled_count";
 const PUBLISH: &str = "INSERT INTO esker_publish_event (stream, payload, key, created_at) \
      SELECT ?1, unhex(value ->> 'payload'), CAST(unhex(value ->> 'key') AS TEXT), CAST(?3 AS INTEGER) \
      FROM json_each(?2) ORDER BY key";
-/// Tells the listeners of a channel, after the commit, that they should read again.
 const NOTIFY: &str = "INSERT INTO esker_notify_listeners (channel) VALUES (?1)";
 /// The id and the newest offset of a stream, as a JSON pair.
 const STREAM: &str = "SELECT json_array(id, last_offset) FROM esker_streams WHERE name = ?1";
@@ -71,9 +65,8 @@ const CONSUMER_VERSION: &str = "SELECT CAST(version AS TEXT) FROM esker_streams 
 
 /// Reads up to `?3` events whose row keys are above `?1` and at most `?2`, as a JSON array.
 ///
-/// The row key `stream_and_offset` has the stream's id in its high bits, and the offset in its low 40 bits, which the
-/// mask 1099511627775 selects. `before` is the size of the earlier payloads. The result ends once that reaches `?4`
-/// bytes, so it has at least one event, and no payload beyond the limit is read.
+/// `before` is the size of the earlier payloads. The result ends once that reaches `?4` bytes, so it has at least one
+/// event, and no payload beyond the limit is read.
 const READ: &str = "SELECT json_group_array(json_object('offset', stream_and_offset & 1099511627775, \
          'created_at', created_at, 'key', iif(key IS NULL, NULL, hex(key)), 'payload', hex(payload)) \
          ORDER BY stream_and_offset) \
@@ -115,15 +108,15 @@ const DEAD_JOB: &str = job!(
     "esker_dead_jobs"
 );
 
-/// The store's operations within an application's transaction, which this value has *joined*.
-pub(crate) struct Joined<'t> {
+/// The store's operations within an application's transaction.
+pub(crate) struct JoinedTransaction<'t> {
     /// Only tells whether the store is closed. All statements run in `transaction`.
     database: Database,
     clock: Clock,
     transaction: Box<dyn ForeignTransaction + 't>,
 }
 
-impl<'t> Joined<'t> {
+impl<'t> JoinedTransaction<'t> {
     pub(crate) fn new(
         database: Database,
         clock: Clock,
@@ -146,7 +139,7 @@ impl<'t> Joined<'t> {
     }
 
     /// Runs a statement whose parameters are the name of a queue or stream, a value, and the current time.
-    async fn run_at_current_time(&mut self, sql: &str, name: &str, value: &str) -> Result<()> {
+    async fn execute_with_time(&mut self, sql: &str, name: &str, value: &str) -> Result<()> {
         let now = self.clock.now().to_string();
         self.query(sql, &[name, value, &now]).await.map(drop)
     }
@@ -166,13 +159,13 @@ impl<'t> Joined<'t> {
 }
 
 /// Returns the `count` consecutive ids or offsets that end with `last`.
-async fn newest(count: usize, last: impl Future<Output = Result<i64>>) -> Result<Vec<i64>> {
+async fn consecutive_up_to(count: usize, last: impl Future<Output = Result<i64>>) -> Result<Vec<i64>> {
     let count = i64::try_from(count).unwrap_or(i64::MAX);
     let last = last.await?;
     Ok((last - count + 1..=last).collect())
 }
 
-impl EngineEffects for Joined<'_> {
+impl EngineEffects for JoinedTransaction<'_> {
     fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         Box::pin(async move {
             // Only the last id of a statement can be read, and the others are derived from it, because new jobs get
@@ -184,9 +177,9 @@ impl EngineEffects for Joined<'_> {
             let mut ids = Vec::with_capacity(jobs.len());
             for part in parts {
                 let json = jobs_to_json(&queue, part);
-                self.run_at_current_time(ENQUEUE, queue.as_str(), &json).await?;
+                self.execute_with_time(ENQUEUE, queue.as_str(), &json).await?;
                 let last = async { from_json(self.query(NEWEST_JOB, &[]).await?) };
-                ids.extend(newest(part.len(), last).await?);
+                ids.extend(consecutive_up_to(part.len(), last).await?);
             }
             Ok(ids)
         })
@@ -233,9 +226,9 @@ impl EngineEffects for Joined<'_> {
         Box::pin(async move {
             // The closure would escape an event's key, which SQLite does not need.
             let json = events_to_json(&events, |text| text.into());
-            self.run_at_current_time(PUBLISH, stream.as_str(), &json).await?;
+            self.execute_with_time(PUBLISH, stream.as_str(), &json).await?;
             let last = async { Ok(self.stream(&stream).await?.map_or(0, |(_, newest)| newest)) };
-            newest(events.len(), last).await
+            consecutive_up_to(events.len(), last).await
         })
     }
 
@@ -343,7 +336,6 @@ impl EngineEffects for Joined<'_> {
         })
     }
 
-    /// Reads or changes a step of a job, as `call` describes.
     fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         Box::pin(async move {
             let json = call.to_json(self.clock.now());

@@ -1,12 +1,4 @@
 //! A held transaction that takes jobs, events and the caller's own SQL (CT-*).
-//!
-//! *Held* means that the caller keeps the transaction open across several calls. All its writes commit together.
-//!
-//! Applications use a `Store`, which passes its operations on to an *engine*, the implementation for one database. This
-//! file is the SQLite engine's transaction. `EngineEffects` has the operations on job queues, on *streams* (logs of
-//! events, numbered by offset) and on workflow steps. `EngineTransaction` ends the transaction.
-//!
-//! To *wake* a channel is to tell its listeners, after the commit, that they should read again.
 
 use std::{any::Any, ops::RangeInclusive};
 
@@ -64,12 +56,10 @@ impl SqliteTransaction {
 }
 
 impl EngineEffects for SqliteTransaction {
-    /// Like `enqueue`, for jobs with further options, such as a tenant.
     fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         self.write_at(move |tx, now| queues::enqueue(tx, &queue, &jobs, now))
     }
 
-    /// Completes the jobs that a worker has claimed.
     fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
         self.write_at(move |tx, now| queues::ack(tx, &queue, &claims, now))
     }
@@ -92,14 +82,13 @@ impl EngineEffects for SqliteTransaction {
         self.write_at(move |tx, now| streams::publish(tx, &stream, &events, now))
     }
 
-    /// Like `publish`, for a caller that does not need the offsets. Other engines assign them only at the commit.
     fn publish_at_commit(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<()>> {
         // No other write can publish before the commit, so the offsets can be assigned now.
         let published = self.publish(stream, events);
         Box::pin(async move { published.await.map(drop) })
     }
 
-    /// Wakes an application's channel. SQLite does not deliver the payload.
+    /// SQLite does not deliver the payload.
     fn notify(&mut self, channel: Name, _payload: Payload) -> BoxFuture<'_, Result<()>> {
         self.write_at(move |tx, _| {
             tx.wake(&channels::notify(&channel));
@@ -107,7 +96,6 @@ impl EngineEffects for SqliteTransaction {
         })
     }
 
-    /// Saves how far a consumer has read a stream, unless it has a saved offset outside `from`.
     fn save_offset(
         &mut self,
         stream: Name,
@@ -141,7 +129,6 @@ impl EngineEffects for SqliteTransaction {
         self.write_at(move |tx, _| streams::read(tx.connection(), &stream, &from, limit))
     }
 
-    /// Reads or changes a step of a workflow: a named result that is stored with its job.
     fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         Box::pin(async move {
             let statements = steps::statements(&call);
@@ -157,7 +144,6 @@ impl EngineTransaction for SqliteTransaction {
         Some(&mut self.held)
     }
 
-    /// Wakes one of the store's own channels, such as that of a queue.
     fn wake(&mut self, channel: Channel) -> BoxFuture<'_, Result<()>> {
         self.write_at(move |tx, _| {
             tx.wake(&channel);

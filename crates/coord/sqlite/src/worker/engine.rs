@@ -1,7 +1,4 @@
 //! The engine's calls for a worker's registration and maintenance.
-//!
-//! `read_at` and `write_at` run a closure in a snapshot or in the next commit, and pass it the current time.
-//! `WorkerEngine` documents each method.
 
 use esker_coord_api::{Activity, BoxFuture, Name, NextTime, Result, WorkerEngine};
 
@@ -40,11 +37,10 @@ impl WorkerEngine for SqliteEngine {
 
 /// Deletes some of the rows that a queue no longer keeps, and returns the time at which to do so again.
 async fn prune(engine: &SqliteEngine, queue: Name) -> Result<NextTime> {
-    // A read comes first, so that a queue with nothing to delete takes no write lock. `next_if_tidy` returns
-    // `None` if there is something to delete.
+    // A read comes first, so that a queue with nothing to delete takes no write lock.
     let of = queue.clone();
-    let next =
-        engine.read_at(move |snapshot, now| maintenance::next_if_tidy(snapshot.connection(), &of, now));
+    let next = engine
+        .read_at(move |snapshot, now| maintenance::next_if_nothing_old(snapshot.connection(), &of, now));
     if let Some(next) = next.await? {
         return Ok(next);
     }

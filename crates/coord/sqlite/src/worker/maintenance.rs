@@ -1,13 +1,11 @@
 //! A worker's maintenance: it deletes what a queue no longer keeps, and records the queue's activity (CQ-17).
 //!
-//! A queue's settings say how long it keeps done jobs, dead jobs, and the changes in its *journal*, a stream of its
-//! jobs' states. A dead job may have a retention of its own (`delete_at`), which takes precedence. Pruning also
-//! sweeps the queue's expired *idempotency keys*, which make a repeated enqueue return the first job.
+//! A queue's settings say how long it keeps done jobs, dead jobs and the changes in its journal. A dead job may have a
+//! retention of its own (`delete_at`), which takes precedence. Pruning also sweeps the queue's expired idempotency
+//! keys.
 //!
 //! Activity is counted by minute, in a ring of `ACTIVITY_MINUTES` rows for each queue. A minute's *slot* is its
 //! position in that ring.
-//!
-//! Times are in Unix seconds. The statements use `CROSS JOIN` because it makes SQLite join in the written order.
 
 use std::collections::BTreeSet;
 
@@ -32,8 +30,7 @@ pub(crate) const PAST_OWN_RETENTION: &str =
     "SELECT id, true FROM esker_dead_jobs WHERE queue_id = ?1 AND delete_at <= ?2";
 /// A journal is trimmed only up to the first change that is not old.
 ///
-/// Each change is an event of the journal's stream. Its key is the stream's id shifted left by 40 bits, plus its
-/// offset, so the stream is one range of keys. In SQL, `+` binds tighter than `<<`.
+/// The journal's stream is one range of event keys. In SQL, `+` binds tighter than `<<`.
 pub(crate) const OLD_CHANGES: &str = "SELECT stream_and_offset, created_at <= ?2 FROM esker_queues q \
      CROSS JOIN esker_streams s ON s.name = '__alkstore_journal:' || q.name \
      CROSS JOIN esker_stream_events ON stream_and_offset > s.id << 40 AND stream_and_offset < s.id + 1 << 40 \
@@ -68,7 +65,6 @@ fn find_old(
         return Ok(Vec::new());
     };
 
-    // A queue's *gate* has its settings, beside the state of its rate limit and fair order.
     let settings = settings::gate(conn, id)?.settings;
     let ago = |seconds: Option<i64>| seconds.map(|seconds| now.saturating_sub(seconds));
     // Each kind has the time up to which its rows are old, or `None` to delete none.
@@ -107,7 +103,11 @@ fn find_old(
 }
 
 /// Returns the time of the next `prune`, or `None` if there is something to prune now. This needs no write lock.
-pub(crate) fn next_if_tidy(conn: &Connection, queue: &Name, now: i64) -> Result<Option<NextTime>, Error> {
+pub(crate) fn next_if_nothing_old(
+    conn: &Connection,
+    queue: &Name,
+    now: i64,
+) -> Result<Option<NextTime>, Error> {
     let is_tidy = find_old(conn, queue, 1, now)?
         .iter()
         .all(|(_, keys)| keys.is_empty())

@@ -7,7 +7,7 @@ use esker_coord_api::{
 use crate::{
     SqliteEngine,
     queues::{self, Children, dead},
-    workflows::steps,
+    workflows::{reading, steps},
 };
 
 impl WorkflowEngine for SqliteEngine {
@@ -26,9 +26,9 @@ impl WorkflowEngine for SqliteEngine {
     fn steps(&self, queue: Name, job: i64, after: String) -> BoxFuture<'_, Result<Option<Vec<Step>>>> {
         self.read_at(move |snapshot, _| {
             let conn = snapshot.connection();
-            let page = steps::page(conn, &queue, job, &after)?;
+            let page = reading::page(conn, &queue, job, &after)?;
             // `None` means that the job is gone, which an empty page alone does not show.
-            Ok((!page.is_empty() || steps::job_exists(conn, job)?).then_some(page))
+            Ok((!page.is_empty() || reading::job_exists(conn, job)?).then_some(page))
         })
     }
 
@@ -41,12 +41,11 @@ impl WorkflowEngine for SqliteEngine {
         limit: usize,
     ) -> BoxFuture<'_, Result<Vec<Child>>> {
         self.read_at(move |snapshot, _| {
-            steps::children(snapshot.connection(), &queue, (job, &step), after, limit)
+            reading::children(snapshot.connection(), &queue, (job, &step), after, limit)
         })
     }
 
     fn redrive(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>> {
-        // Makes one dead job pending, and resets some of its steps so that they run again.
         self.write_at(move |tx, now| Ok(dead::redrive(tx, &queue, &(id..=id), Some(&reset), now)? > 0))
     }
 

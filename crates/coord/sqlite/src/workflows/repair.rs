@@ -1,15 +1,13 @@
 //! What an operator does about a job that is stuck (CI-05).
-//!
-//! A job *sleeps* while it waits for some of its steps, such as timers.
-//!
-//! A worker *claims* a job to run it, and `token` is null while nobody has. Jobs with the same *serial key* run in
-//! order, and those of one *tenant* share a concurrency limit. `tx.wake` tells a queue's workers to look for jobs.
 
 use esker_coord_api::{Name, channels};
 
 use crate::{
     Error, Savepoint,
-    queues::jobs::{find_queue, rejoin_tenant, settle_job},
+    queues::{
+        jobs::find_queue,
+        keys::{rejoin_tenant, settle_job},
+    },
 };
 
 /// Makes an unclaimed job due now, if its start time is later.

@@ -1,30 +1,18 @@
-//! The SQL that saves and reads the steps of jobs (the contract's rules `CP-…`).
+//! The SQL that saves the steps of jobs (CP-*).
 //!
 //! Each action on a step is a fixed list of [`statements`]. They run in order until one returns a row, which is the
-//! reply. So a check, such as `NEEDS_CLAIM`, is a statement that returns a row only if the action is refused.
+//! reply. So a check, such as `REFUSE_WITHOUT_CLAIM`, is a statement that returns a row only if the action is refused.
 //!
-//! - A *claim* is a worker's temporary, exclusive hold on a job. The worker's name and a token identify it.
-//! - A *step* is a named part of a job whose value, or *answer*, is saved. A later attempt *replays* the job: the
-//!   handler starts again, and saved steps return their values without running.
-//! - A step without a value is *open*: it waits for a *signal* (a value from outside), a deadline, or the child jobs
-//!   that it has spawned. A job *sleeps* by giving up its claim until such a step has a value.
-//! - `Signal` gives a value to the step of one name, and is refused if that step has one. `Send` takes the next free
-//!   name instead (`name`, `name#2`, …), so a job can get a series of values.
-//! - A step's `timer` is the purpose of its deadline: `sleep`, or `timeout` if it limits another wait.
-//! - `begin_order` and `answer_order` are positions in the job's history. They record when the handler began a step
-//!   and got its value, so that a replay keeps that order.
+//! A step without a value is *open*: it waits for a signal, a deadline, or the child jobs that it has spawned. A job
+//! sleeps by giving up its claim until such a step has a value.
 //!
-//! The actions are plain SQL, so they also run in a transaction that an application has opened with its own driver.
-//! An insert into a view, such as `esker_add_step`, runs that view's trigger like a procedure. Every statement of an
-//! action mentions `?1`, even if it needs no parameter, so that all can be bound in the same way.
+//! The actions are plain SQL, so they also run in a joined transaction. Every statement of an action mentions `?1`,
+//! even if it needs no parameter, so that all can be bound in the same way.
 
-use esker_coord_api::{Budget, Child, Joined, Name, Payload, Step, StepAction, StepCall, StepReset, Timer};
+use esker_coord_api::{StepAction, StepCall, StepReset};
 use rusqlite::{Connection, OptionalExtension, params};
 
-use crate::{
-    Error,
-    queues::jobs::{find_queue, queue_id_of},
-};
+use crate::{Error, queues::jobs::queue_id_of};
 
 // The one parameter of an action's statements is the JSON of its `StepCall`, which names the job, the step and the
 // action's arguments. Values and the worker's name are hex-encoded, in the call and in the reply.
@@ -66,7 +54,7 @@ macro_rules! reopen {
 /// Takes the write lock, which an application's transaction may lack, with a deletion that matches no row.
 const LOCK: &str = "DELETE FROM esker_wakes WHERE id = 0 AND ?1 IS NULL";
 /// Refuses the action unless the caller's claim on the job is still valid.
-const NEEDS_CLAIM: &str = concat!(
+const REFUSE_WITHOUT_CLAIM: &str = concat!(
     "SELECT 'refused' WHERE NOT EXISTS (SELECT 1 FROM esker_jobs WHERE ",
     job_in_queue!(),
     " AND token = ?1 ->> 'token' AND worker = CAST(unhex(?1 ->> 'worker') AS TEXT) AND claim_expires_at >= ?1 ->> 'now')"
@@ -96,7 +84,7 @@ const ADOPT: &str = "INSERT INTO esker_job_children (child_id, job_id, name) \
      SELECT value, ?1 ->> 'job', ?1 ->> 'name' FROM json_each(?1, '$.children')";
 /// Refuses a signal if the job has ended, or if the step has a value or children or is past its deadline. A step
 /// whose value the handler could not decode still takes a signal as a correction, even in a dead job.
-const IS_TOO_LATE: &str = concat!(
+const REFUSE_IF_TOO_LATE: &str = concat!(
     "SELECT 'refused' WHERE NOT EXISTS (SELECT 1 FROM esker_jobs WHERE ",
     job_in_queue!(),
     " UNION ALL SELECT 1 FROM esker_dead_jobs WHERE ",
@@ -108,8 +96,8 @@ const IS_TOO_LATE: &str = concat!(
     ")"
 );
 const SIGNAL: &str = "INSERT INTO esker_store_signal VALUES (?1 ->> 'job', ?1 ->> 'name', unhex(?1 ->> 'value'), ?1 ->> 'now')";
-/// Refuses the action unless the job is live (unfinished) or dead (failed permanently, and kept for repair).
-const IS_GONE: &str = concat!(
+/// Refuses the action unless the job is live or dead.
+const REFUSE_IF_GONE: &str = concat!(
     "SELECT 'refused' WHERE NOT EXISTS (SELECT 1 FROM esker_jobs WHERE ",
     job_in_queue!(),
     " UNION ALL SELECT 1 FROM esker_dead_jobs WHERE ",
@@ -127,7 +115,7 @@ const SET_DEADLINE: &str = concat!(
     ") ON CONFLICT DO UPDATE SET deadline = excluded.deadline WHERE deadline IS NULL AND value IS NULL"
 );
 /// Stores the value that is due: the counts of children that have all ended, or an empty value after the deadline.
-const STORE_ANSWER: &str = concat!(
+const STORE_DUE_VALUE: &str = concat!(
     "UPDATE esker_job_steps SET answered_at = iif(has_children, ?1 ->> 'now', deadline), \
      value = iif(has_children, (SELECT CAST(json_object('done', count(*) FILTER (WHERE ended = 'done'), \
      'dead', count(*) FILTER (WHERE ended = 'dead'), 'cancelled', count(*) FILTER (WHERE ended = 'cancelled')) AS BLOB) \
@@ -140,7 +128,7 @@ const STORE_ANSWER: &str = concat!(
     " AND ended IS NULL), deadline <= ?1 ->> 'now')"
 );
 /// Records the position at which the handler gets the value. `is_answer` is true if this call passes the value to it.
-const NUMBER_ANSWER: &str = concat!(
+const RECORD_ORDER: &str = concat!(
     "UPDATE esker_job_steps SET begin_order = ifnull(begin_order, ?1 ->> 'order'), answer_order = ifnull(answer_order, ?1 ->> 'order'), \
      is_unreadable = 0 WHERE",
     the_step!(),
@@ -159,69 +147,53 @@ const SLEEP: &str = concat!(
     awaited_steps!(),
     "), ?1 ->> 'now')) WHERE id = ?1 ->> 'job'"
 );
-/// Makes the job compete again with the other jobs of its tenant (the customer that it runs for), if it has one.
+/// Makes the job compete again with the other jobs of its tenant, if it has one.
 const REJOIN_TENANT: &str = "INSERT INTO esker_rejoin_tenant VALUES (?1 ->> 'job')";
-/// Ends the sleep at once if an awaited step already has its answer.
+/// Ends the sleep at once if an awaited step already has its value.
 const WAKE_JOB: &str = concat!(
     "INSERT INTO esker_wake_job SELECT job_id, name, ?1 ->> 'now' FROM ",
     awaited_steps!()
 );
-/// Tells the queue's idle workers to look at it again.
 const WAKE_QUEUE: &str =
     "INSERT INTO esker_wakes (origin, channel) VALUES (0, '__alkstore_queue:' || (?1 ->> 'queue'))";
 
 // The remaining statements belong to no action, and take ordinary parameters.
 
 const END: &str = "INSERT INTO esker_end_steps VALUES (?1, ?2, ?3)";
-/// Selects the steps of job `?1` in queue `?2` whose names come after `?3`. `queue_id_of!` finds a job's queue.
-const PAGE: &str = concat!(
-    "SELECT name, created_at, value, deadline, has_children, answered_at, begin_order, answer_order, signal_order, timer, is_unreadable \
-     FROM esker_job_steps WHERE job_id = ?1 AND name > ?3 AND ",
-    queue_id_of!("?1"),
-    " = ?2 ORDER BY name"
-);
-const JOB_EXISTS: &str = concat!("SELECT ", queue_id_of!("?1"), " IS NOT NULL");
-/// Selects up to `?5` children of step `?3` of job `?1` in queue `?2`, with ids above `?4`. The unary `+` keeps SQLite
-/// from scanning the children of all jobs in id order to avoid a sort.
-const CHILD_PAGE: &str = concat!(
-    "SELECT child_id, (SELECT name FROM esker_queues WHERE id = ",
-    queue_id_of!("child_id"),
-    "), ended, result FROM esker_job_children WHERE ",
-    queue_id_of!("?1"),
-    " = ?2 AND child_id IN (SELECT child_id FROM esker_job_children WHERE job_id = ?1 AND name = ?3 AND child_id > ?4 \
-     ORDER BY +child_id LIMIT ?5) ORDER BY child_id"
-);
 /// The first two statements delete a step and the links to its children. The third reopens a step.
 const RESET: [&str; 3] = [
     "DELETE FROM esker_job_steps WHERE job_id = ?1 AND name = ?2",
     "DELETE FROM esker_job_children WHERE job_id = ?1 AND name = ?2",
     concat!(reopen!(), " job_id = ?1 AND name = ?2"),
 ];
-/// Counts a step's children that are done, dead, cancelled and unfinished.
-const CHILDREN: &str = "SELECT count(*) FILTER (WHERE ended = 'done'), count(*) FILTER (WHERE ended = 'dead'), \
-     count(*) FILTER (WHERE ended = 'cancelled'), count(*) - count(ended) FROM esker_job_children WHERE job_id = ?1 AND name = ?2";
-
 /// The statements of a call, in order. The first statement that returns a row ends the call, and that row is
 /// the reply.
 pub(crate) fn statements(call: &StepCall) -> &'static [&'static str] {
     match call.action {
         StepAction::Read => &[READ],
-        StepAction::Save(..) | StepAction::Spawn(_) => &[LOCK, NEEDS_CLAIM, READ, INSERT, STORED],
+        StepAction::Save(..) | StepAction::Spawn(_) => &[LOCK, REFUSE_WITHOUT_CLAIM, READ, INSERT, STORED],
         StepAction::Adopt(_) => &[ADOPT, INHERITED_KEY, STORED],
-        StepAction::Signal(_) => &[LOCK, IS_TOO_LATE, SIGNAL, STORED],
-        StepAction::Wait(..) => &[LOCK, NEEDS_CLAIM, SET_DEADLINE, STORE_ANSWER, NUMBER_ANSWER, READ],
+        StepAction::Signal(_) => &[LOCK, REFUSE_IF_TOO_LATE, SIGNAL, STORED],
+        StepAction::Wait(..) => &[
+            LOCK,
+            REFUSE_WITHOUT_CLAIM,
+            SET_DEADLINE,
+            STORE_DUE_VALUE,
+            RECORD_ORDER,
+            READ,
+        ],
         StepAction::Sleep(_) => &[
             LOCK,
-            NEEDS_CLAIM,
+            REFUSE_WITHOUT_CLAIM,
             SLEEP,
             REJOIN_TENANT,
             WAKE_JOB,
             WAKE_QUEUE,
             STORED,
         ],
-        StepAction::Send(_) => &[LOCK, IS_GONE, SEND, STORED],
-        StepAction::Reopen(_) => &[LOCK, NEEDS_CLAIM, REOPEN, STORED],
-        StepAction::MarkUnreadable(_) => &[LOCK, NEEDS_CLAIM, MARK_UNREADABLE, STORED],
+        StepAction::Send(_) => &[LOCK, REFUSE_IF_GONE, SEND, STORED],
+        StepAction::Reopen(_) => &[LOCK, REFUSE_WITHOUT_CLAIM, REOPEN, STORED],
+        StepAction::MarkUnreadable(_) => &[LOCK, REFUSE_WITHOUT_CLAIM, MARK_UNREADABLE, STORED],
     }
 }
 
@@ -251,89 +223,6 @@ pub(crate) fn end(conn: &Connection, job: i64, how: &str, now: i64) -> rusqlite:
     conn.prepare_cached(END)?
         .execute(params![job, how, now])
         .map(drop)
-}
-
-pub(crate) fn job_exists(conn: &Connection, job: i64) -> Result<bool, Error> {
-    Ok(conn
-        .prepare_cached(JOB_EXISTS)?
-        .query_one([job], |row| row.get(0))?)
-}
-
-/// Returns the steps of a job whose names come after `after`. `Budget` ends the page after a few megabytes of values.
-pub(crate) fn page(conn: &Connection, queue: &Name, job: i64, after: &str) -> Result<Vec<Step>, Error> {
-    let mut find = conn.prepare_cached(PAGE)?;
-    let steps = find.query_map(params![job, find_queue(conn, queue)?, after], |row| {
-        let mut step = Step::default();
-        step.name = row.get(0)?;
-        step.created_at = row.get(1)?;
-        step.value = row.get::<_, Option<Vec<u8>>>(2)?.map(Payload::new);
-        step.deadline = row.get(3)?;
-        step.answered_at = row.get(5)?;
-        step.begin_order = row.get(6)?;
-        step.answer_order = row.get(7)?;
-        step.signal_order = row.get(8)?;
-        step.timer = Timer::named(row.get_ref(9)?.as_str_or_null()?);
-        step.is_unreadable = row.get(10)?;
-
-        let has_children: bool = row.get(4)?;
-        if has_children {
-            let counts = conn
-                .prepare_cached(CHILDREN)?
-                .query_one(params![job, step.name], |row| {
-                    let count = |column| row.get(column).map(i64::unsigned_abs);
-                    Ok((Joined::new(count(0)?, count(1)?, count(2)?), count(3)?))
-                });
-            step.children = Some(counts?);
-        }
-        Ok(step)
-    })?;
-
-    let bytes = |step: &rusqlite::Result<Step>| {
-        step.iter()
-            .flat_map(|step| &step.value)
-            .map(|value| value.as_bytes().len())
-            .sum()
-    };
-    Ok(Budget::new(usize::MAX)
-        .take(steps, bytes)
-        .collect::<rusqlite::Result<_>>()?)
-}
-
-/// Returns up to `limit` of the child jobs that a step has spawned, with ids greater than `after`, in order.
-pub(crate) fn children(
-    conn: &Connection,
-    queue: &Name,
-    (job, step): (i64, &Name),
-    after: i64,
-    limit: usize,
-) -> Result<Vec<Child>, Error> {
-    let mut find = conn.prepare_cached(CHILD_PAGE)?;
-    let asked = params![
-        job,
-        find_queue(conn, queue)?,
-        step.as_str(),
-        after,
-        i64::try_from(limit).unwrap_or(i64::MAX)
-    ];
-    let children = find.query_map(asked, |row| {
-        Ok(Child::stored(
-            row.get(0)?,
-            row.get(1)?,
-            row.get_ref(2)?.as_str_or_null()?,
-            row.get(3)?,
-        ))
-    })?;
-
-    let bytes = |child: &rusqlite::Result<Child>| {
-        child
-            .iter()
-            .flat_map(|child| &child.result)
-            .map(|result| result.as_bytes().len())
-            .sum()
-    };
-    Ok(Budget::new(limit)
-        .take(children, bytes)
-        .collect::<rusqlite::Result<_>>()?)
 }
 
 /// Deletes and reopens the steps that `reset` lists, so that a dead job can run again from an earlier step (CP-10).
