@@ -96,6 +96,8 @@ pub(crate) struct Row {
     progress: Option<String>,
     /// Set if the job's previous claim has ended with a crash. A last attempt after a crash runs alone (CJ-21).
     crash: Option<Crash>,
+    /// True if the job's latest claim was made ahead of a free slot (CQ-40).
+    is_claimed_ahead: bool,
 }
 
 #[derive(Clone)]
@@ -273,6 +275,7 @@ impl Row {
             sleeps_on: None,
             progress: None,
             crash: None,
+            is_claimed_ahead: false,
         }
     }
 

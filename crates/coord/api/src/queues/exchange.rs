@@ -17,7 +17,7 @@ use std::time::Duration;
 use esker_db_api::LONGEST_SLEEP;
 
 use super::claim_end::Crash;
-use crate::{Claim, Claimed, Job, LocalName, Name, NextTime, death_reason, is_suspect, last_error};
+use crate::{Claim, Claimed, Gate, Job, LocalName, Name, NextTime, death_reason, is_suspect, last_error};
 
 /// The most jobs that one look for unused places of tenants returns (CQ-28).
 pub const MAX_UNUSED_PLACES: usize = 256;
@@ -140,6 +140,27 @@ pub struct ClaimRequest {
 }
 
 impl ClaimRequest {
+    /// The most jobs for this request, with those ahead. A queue with limits or turns gives none ahead (CQ-40).
+    pub fn count_with_ahead(&self, gate: &Gate) -> usize {
+        if gate.counts_claims() || gate.settings.concurrency.is_some() {
+            self.count
+        } else {
+            self.count.saturating_add(self.ahead)
+        }
+    }
+
+    /// The most of these ready jobs that may be claimed. A claim goes on ahead only while all of its jobs are plain
+    /// first attempts. An expired claim rules that out, so a job that kills its worker gets only one attempt back.
+    pub fn claimable<'j>(&self, ready: impl Iterator<Item = &'j Job>) -> usize {
+        let is_plain_first_attempt = |job: &&Job| {
+            let is_first_of_several =
+                job.attempts == 0 && job.claim_expires_at.is_none() && job.options.max_attempts > 1;
+            let has_key = job.tenant.is_some() || job.serial_key.is_some() || job.unique_key.is_some();
+            is_first_of_several && !has_key && job.expires_at.is_none()
+        };
+        ready.take_while(is_plain_first_attempt).count().max(self.count)
+    }
+
     /// A request for jobs of any priority.
     pub fn new(queue: Name, count: usize, admission: Admission) -> Self {
         Self {

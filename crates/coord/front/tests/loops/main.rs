@@ -10,6 +10,7 @@ mod heartbeats;
 mod isolation;
 mod lock_guards;
 mod locking;
+mod lookahead;
 mod lost_claims;
 mod result_waits;
 mod retry_warnings;

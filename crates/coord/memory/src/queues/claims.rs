@@ -6,6 +6,8 @@
 //! In a fair queue, keys and tenants take turns, so that one backlog cannot delay all others. Once a job has a place, the next
 //! claim gives it its *turn*: it sets the job's start time to now, which is behind the ready jobs.
 
+use std::mem::take;
+
 use esker_coord_api::{
     Budget, ClaimReply, ClaimRequest, Claimed, Crash, Gate, Job, JobState, LocalName, MAX_EXPIRED_PER_CLAIM,
     MAX_TURNS_PER_CLAIM, Name, NextTime, QueuePoll, QueueSettings, SettingsEdit, claim_sort_key, is_ahead,
@@ -30,6 +32,7 @@ impl Jobs {
         now: i64,
     ) -> ClaimReply {
         let queue = &request.queue;
+        self.refund_claims_ahead(queue, now);
         // A worker that runs suspects alone spares them first, or the next step would mark them as dead.
         if request.admission.isolates() && self.gate(queue).settings.isolate {
             self.spare_last_attempts(queue, now);
@@ -41,7 +44,11 @@ impl Jobs {
         self.rewind(queue, now);
 
         let gate = self.gate(queue);
-        let room = gate.room(request.count, self.valid_claims(queue, now).count, now);
+        let room = gate.room(
+            request.count_with_ahead(&gate),
+            self.valid_claims(queue, now).count,
+            now,
+        );
         let waiting = self.waiting_for_others(queue);
         let mut claimable: Vec<&mut Row> = self
             .rows_mut(queue)
@@ -66,15 +73,17 @@ impl Jobs {
             let (priority, run_at, id) = claim_sort_key(&row.job);
             (priority, run_at, row.fair_round, id)
         });
-        let ready = Budget::new(room)
+        let mut ready = Budget::new(room)
             .take(claimable.iter().map(|row| (&row.job, row.crash)), |(job, _)| {
                 job.payload.as_bytes().len()
             })
             .collect::<Vec<_>>();
+        ready.truncate(request.claimable(ready.iter().map(|(job, _)| *job)));
         let (count, risky) = request.select(ready.into_iter(), gate.settings.isolate);
 
-        let claim = |row: &mut Row| {
+        let claim = |(position, row): (usize, &mut Row)| {
             row.token = token;
+            row.is_claimed_ahead = position >= request.count;
             if let Some(key) = row.unique.take_if(|unique| !unique.lasts_until_done) {
                 row.former_unique = Some(key);
             }
@@ -89,7 +98,7 @@ impl Jobs {
                 token,
             }
         };
-        let claimed: Vec<_> = claimable.into_iter().take(count).map(claim).collect();
+        let claimed: Vec<_> = claimable.into_iter().take(count).enumerate().map(claim).collect();
 
         // Count the claim against the rate limit, and advance the turns.
         if !claimed.is_empty() && gate.counts_claims() {
@@ -109,6 +118,15 @@ impl Jobs {
             suspect.crash = Some(Crash::Worker);
         }
         reply
+    }
+
+    /// Gives the jobs whose claims ahead have expired their attempt back, because they may not have started (CQ-40).
+    fn refund_claims_ahead(&mut self, queue: &Name, now: i64) {
+        for row in self.rows_mut(queue) {
+            if !row.is_locked && is_claim_expired(&row.job, now) && take(&mut row.is_claimed_ahead) {
+                row.job.attempts = (row.job.attempts - 1).max(0);
+            }
+        }
     }
 
     /// Gives a job its last attempt back if that claim has expired while other jobs ran too, because any of them may

@@ -74,20 +74,14 @@ pub(crate) fn claim(
         rewind::rewind_gate(conn, id, &mut gate, now)?;
     }
     let valid_claims = settings::valid_claims(conn, id, &gate, now)?.count;
-    let has_limits = gate.counts_claims() || gate.settings.concurrency.is_some();
-    let ahead = if has_limits { 0 } else { request.ahead };
-    let allowed_count = gate.room(request.count.saturating_add(ahead), valid_claims, now);
+    let allowed_count = gate.room(request.count_with_ahead(&gate), valid_claims, now);
     // In a fair queue, the jobs that have just gained a place go behind those that were ready before.
     if allowed_count > 0 && gate.settings.fair {
         settings::assign_round(conn, id, &gate, now)?;
     }
 
     let (mut claimed, crashes) = due(conn, id, queue, allowed_count, now)?;
-    let plain = claimed
-        .iter()
-        .take_while(|job| is_plain_first_attempt(job))
-        .count();
-    claimed.truncate(plain.max(request.count));
+    claimed.truncate(request.claimable(claimed.iter()));
     // The request may end the claim early at a suspect, or at a last attempt that the worker does not want.
     let (count, risky) = request.select(claimed.iter().zip(crashes), gate.settings.isolate);
     claimed.truncate(count);
@@ -136,15 +130,6 @@ pub(crate) fn claim(
         conn.prepare_cached(MARK_ALONE)?.execute([suspect])?;
     }
     Ok(reply)
-}
-
-/// Returns `true` if a claim that has this job may go on to claim ahead (CQ-40). An expired claim rules that out, so
-/// a job that kills its worker gets only one attempt back.
-fn is_plain_first_attempt(job: &Job) -> bool {
-    let is_first_of_several =
-        job.attempts == 0 && job.claim_expires_at.is_none() && job.options.max_attempts > 1;
-    let has_key = job.tenant.is_some() || job.serial_key.is_some() || job.unique_key.is_some();
-    is_first_of_several && !has_key && job.expires_at.is_none()
 }
 
 /// The first `n` jobs that are due, or fewer if they are large, and the stored crash of each.
