@@ -170,6 +170,12 @@ def test_work_61_a_failure_reaches_the_hooks_and_doctor_and_is_skipped(
     assert projected(world) == ([1, 3] if consumer == "blocking" else [])
 
 
+def test_work_61_the_next_crash_does_not_end_a_slow_hook(on_sqlite):
+    on_sqlite.app.publish_many("events", ["crashes"])
+    work(on_sqlite, "python", "blocking@events", TIMEOUT="600", HOOK_SECONDS="3")
+    assert entries(on_sqlite, "failures", 1) == [["blocking", "blocking@events", 1, 1, "crash", False]]
+
+
 def test_co_03_a_worker_delivers_an_outbox_in_order(world, language):
     world.app.migrate()
     deliver = world.app.outbox("webhooks")(lambda name: None)

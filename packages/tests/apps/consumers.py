@@ -116,6 +116,7 @@ def note(job):
 
 @app.on_error
 def report(failure):
+    time.sleep(float(os.environ.get("HOOK_SECONDS", "0")))
     has_exception = isinstance(failure.error, KeyError)
     log("failures", [failure.consumer, failure.queue, failure.job_id, failure.attempt, failure.cause, has_exception])
 

@@ -112,6 +112,8 @@ pub(super) struct BatchForwarder<'a, F> {
     /// It closes when the program has ended that run.
     previous_inbox: Cell<Option<Inbox>>,
     previous_failure: Cell<Option<FailedBatch>>,
+    /// The next batch waits for the report of a crash, because it may also kill the process that has this report.
+    crash_is_reported: Cell<Option<CancellationToken>>,
 }
 
 impl<'a, F: AsyncFn() -> Arc<Link>> BatchForwarder<'a, F> {
@@ -130,6 +132,7 @@ impl<'a, F: AsyncFn() -> Arc<Link>> BatchForwarder<'a, F> {
             stop,
             previous_inbox: Cell::new(None),
             previous_failure: Cell::new(None),
+            crash_is_reported: Cell::new(None),
         }
     }
 
@@ -187,6 +190,12 @@ impl<F: AsyncFn() -> Arc<Link>> BatchHandler for BatchForwarder<'_, F> {
         let ready = async {
             // If the previous run hangs, this batch begins anyway.
             let _hangs = timeout(CANCELLED_RUN_TIMEOUT, self.wait_for_previous_run()).await;
+            if let Some(is_reported) = self.crash_is_reported.take() {
+                is_reported.cancelled().await;
+            }
+            if let Some(reports) = self.reports {
+                reports.room().await;
+            }
             (self.next_program)().await
         };
         let program = self
@@ -226,7 +235,8 @@ impl<F: AsyncFn() -> Arc<Link>> BatchHandler for BatchForwarder<'_, F> {
             stack: None,
             origin: None,
         });
-        run.report(&self.spec.name, failure, self.reports);
+        self.crash_is_reported
+            .set(run.report(&self.spec.name, failure, self.reports));
     }
 }
 

@@ -21,6 +21,7 @@ use esker_coord_runtime::{
 };
 use serde::Serialize;
 use tokio::{sync::mpsc, time::timeout};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
     link::{InUse, Link, OnHang, RunChannel},
@@ -49,14 +50,18 @@ impl ReportSender {
         self.backlog.room().await;
     }
 
-    fn send(&self, failure: FailedMessage, origin: Option<InUse>) {
+    /// Returns a token that is cancelled once the report is confirmed or logged.
+    fn send(&self, failure: FailedMessage, origin: Option<InUse>) -> CancellationToken {
+        let is_settled = CancellationToken::new();
         // If the receiver is gone, the report is dropped, which logs it.
         let _stopped = self.queue.send(FailureReport {
             _entry: self.backlog.add(failure.bytes()),
             failure,
             origin,
+            _settles: is_settled.clone().drop_guard(),
             is_delivered: false,
         });
+        is_settled
     }
 }
 
@@ -247,7 +252,13 @@ pub(super) struct RunOrigin {
 
 impl FailedBatch {
     /// Reports the batch like a job of the queue `name`. If the program takes no reports, the failure is only logged.
-    pub(super) fn report(self, name: &str, failure: ConsumerFailure, reports: Option<&ReportSender>) {
+    /// After a crash, it returns the token that tells when the report is settled.
+    pub(super) fn report(
+        self,
+        name: &str,
+        failure: ConsumerFailure,
+        reports: Option<&ReportSender>,
+    ) -> Option<CancellationToken> {
         let batch = serde_json::json!({
             "stream": failure.stream,
             "consumer": failure.consumer,
@@ -256,7 +267,7 @@ impl FailedBatch {
         });
         let Some(reports) = reports else {
             tracing::warn!(%batch, attempt = failure.attempt, error = failure.error, "a consumer has failed");
-            return;
+            return None;
         };
 
         // The first event's offset serves as the id. A consumer retries forever, which `max_attempts: 0` says.
@@ -277,7 +288,8 @@ impl FailedBatch {
             payload_json: Some(batch.to_string()),
         };
 
-        reports.send(failure, self.origin.map(|origin| origin.link.keep_in_use()));
+        let is_settled = reports.send(failure, self.origin.map(|origin| origin.link.keep_in_use()));
+        matches!(self.cause, ReportedCause::Crash).then_some(is_settled)
     }
 }
 
@@ -287,6 +299,7 @@ pub(super) struct FailureReport {
     /// The process of the run, if there was one.
     origin: Option<InUse>,
     _entry: BacklogEntry,
+    _settles: DropGuard,
     is_delivered: bool,
 }
 
