@@ -115,7 +115,7 @@ fn cj_29_no_handler_starts_while_hooks_have_16_mib_of_failures() {
             .task(async |_: Mail, _| Err::<(), _>(JobError::fail("x".repeat(1 << 19))))
             .on_error(async |_, job| {
                 job.state().add("hook");
-                sleep(Duration::from_secs(60)).await;
+                sleep(Duration::from_secs(5)).await;
             });
 
         let scenario = async {
@@ -124,7 +124,7 @@ fn cj_29_no_handler_starts_while_hooks_have_16_mib_of_failures() {
                 sleep(Duration::from_millis(100)).await;
             }
             assert_eq!(log.take().len(), 32);
-            sleep(Duration::from_secs(60)).await;
+            sleep(Duration::from_secs(5)).await;
             assert_eq!(log.take().len(), 2);
         };
         worker.run_until(scenario).await.unwrap();

@@ -54,7 +54,7 @@ fn cq_40_short_jobs_share_commits_and_others_do_not() {
             let ids = enqueue(&world).await;
             let starts = Starts::default();
             let duration = Duration::from_millis(millis);
-            work(&world, Duration::from_secs(20), &starts, |_| duration).await;
+            work(&world, Duration::from_secs(10), &starts, |_| duration).await;
 
             assert_eq!(starts.into_inner(), ids.iter().map(|&id| (id, vec![1])).collect());
             let calls = usize::try_from(world.script.calls("exchange")).unwrap();
@@ -102,7 +102,7 @@ fn cq_40_a_crash_at_any_moment_costs_only_the_slots_job_an_attempt() {
             )
             .await;
             world.clock.advance(301);
-            work(&world, Duration::from_secs(20), &starts, duration_of).await;
+            work(&world, Duration::from_secs(10), &starts, duration_of).await;
 
             let starts = starts.into_inner();
             assert_eq!(starts.len(), JOBS, "seed {seed}");
