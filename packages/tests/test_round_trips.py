@@ -1,6 +1,7 @@
 """Direct answers, lone writes, and the memory that a program's requests take in Esker."""
 
 import json
+import os
 import re
 import signal
 import socket
@@ -155,6 +156,52 @@ def test_work_81_an_interrupted_call_leaves_no_answer_for_the_next(on_sqlite: Wo
         with pytest.raises(KeyboardInterrupt):
             wait_with_handler(app, publish_and_interrupt)
         assert [app.publish("s", 1), len(app.read("s")), locks[0].is_held] == [2, 2, True]
+
+
+@contextmanager
+def after_next_write(handler: Callable[[], object]) -> Iterator[None]:
+    """Runs the handler where a signal's handler runs if the signal arrives during this thread's next write."""
+
+    def profile(_frame: object, event: str, function: object) -> None:
+        if event == "c_return" and function is os.write:
+            sys.setprofile(None)
+            handler()
+
+    sys.setprofile(profile)
+    try:
+        yield
+    finally:
+        sys.setprofile(None)
+
+
+def test_work_81_an_interrupt_as_a_lock_is_requested_does_not_leave_it_held(on_sqlite: World) -> None:
+    app = with_direct_answers(on_sqlite)
+
+    def interrupt() -> None:
+        until(lambda: on_sqlite.sql("SELECT count(*) FROM esker_locks WHERE owner IS NOT NULL") == [(1,)])
+        raise KeyboardInterrupt
+
+    app.migrate()
+    with pytest.raises(KeyboardInterrupt), after_next_write(interrupt), app.lock("a"):
+        pass
+    with app.lock("a", timeout=MAX_WAIT) as lock:
+        assert lock.fence == 2
+
+
+def test_work_81_a_signal_handler_can_call_during_a_small_write_and_is_refused_during_a_large_one(
+    on_sqlite: World,
+) -> None:
+    app = with_direct_answers(on_sqlite)
+    with after_next_write(lambda: app.publish("handler", 1)):
+        assert app.publish("s", 1) == 1
+
+    def publish() -> None:
+        with pytest.raises(esker.Error, match="signal handler"):
+            app.publish("handler", 2)
+
+    with after_next_write(publish):
+        assert app.publish("s", "x" * MIB) == 2
+    assert [event.payload for event in app.read("handler")] == [1]
 
 
 def test_db_80_the_program_writes_on_its_own_thread_only_for_its_one_open_request(on_sqlite: World) -> None:

@@ -40,6 +40,11 @@ ENDED = "the connection to the program `esker` has ended"
 
 FORKED = "this began before the process was forked, and belongs to the parent; begin it again after the fork"
 
+IN_LONG_LINE = "a signal handler cannot call Esker while its thread is sending a large request; set a flag instead"
+
+# A write of up to this size is never cut in two.
+ATOMIC_BYTES = getattr(select, "PIPE_BUF", 512)
+
 # The seconds after which the child of a fork stops waiting for a receiver, and goes on to the next.
 RECEIVER_TIMEOUT = 1
 
@@ -66,7 +71,10 @@ class Channel:
         """Has the socket for direct answers while no call waits on it."""
         self._source, self._sink, self._on_job = source, sink, on_job
         self._numbers = itertools.count(1)
-        self._writing, self._unsent = threading.Lock(), deque[bytes]()
+        # A signal handler may flush while its thread does.
+        self._writing = threading.RLock()
+        self._unsent = deque[bytes]()
+        self._is_write_long = False
         self._reading = threading.Lock()
         self._needs_reader = threading.Event()
         self._partial_line = bytearray()
@@ -84,6 +92,8 @@ class Channel:
 
     def post(self, tag: str, message: Outgoing) -> None:
         """Queues a message for the next `flush`."""
+        if self._is_write_long and self.writer == threading.get_ident():
+            raise Error(IN_LONG_LINE)
         kind, body = message
         if kind != "done":
             self._resume_reader()
@@ -94,11 +104,14 @@ class Channel:
         if not unsent:
             return
         with self._writing:
-            self.writer = threading.get_ident()
+            interrupted_writer = self.writer
             try:
-                count = len(unsent)
-                lines = unsent.popleft() if count == 1 else b"".join([unsent.popleft() for _ in range(count)])
-                data = memoryview(lines)
+                self.writer = threading.get_ident()
+                lines = []
+                while unsent:
+                    lines.append(unsent.popleft())
+                data = memoryview(b"".join(lines))
+                self._is_write_long = len(data) > ATOMIC_BYTES
                 while data:
                     try:
                         data = data[os.write(self._sink, data) :]
@@ -108,19 +121,30 @@ class Channel:
                 # The reader reports the end.
                 pass
             finally:
-                self.writer = None
+                self._is_write_long = False
+                self.writer = interrupted_writer
+
+    def new_request(self) -> "Request":
+        return Request(self, f"r{next(self._numbers)}")
+
+    def begin(self, request: "Request", kind: str, body: Body, receiver: Receiver, *, blocks: bool = False) -> None:
+        """Sends a request, which the caller must close and forget after any exception, even one from this call.
+
+        With `blocks`, the caller must go on to wait in `Request.next` without a timeout.
+        """
+        self.receivers[request.tag] = receiver
+        request.send((kind, to_json(body)), blocks)
+        if self.has_ended.is_set():
+            receiver(self._ended)
 
     def open(self, kind: str, body: Body, receiver: Receiver | None = None, *, blocks: bool = False) -> "Request":
-        """With `blocks`, the caller must go on to wait in `Request.next` without a timeout."""
-        request = Request(self, f"r{next(self._numbers)}")
-        self.receivers[request.tag] = receiver or request.answers.put
+        request = self.new_request()
         try:
-            request.send((kind, to_json(body)), blocks)
-        except (TypeError, ValueError):
+            self.begin(request, kind, body, receiver or request.answers.put, blocks=blocks)
+        except BaseException:
             request.forget()
+            request.close()
             raise
-        if self.has_ended.is_set():
-            (receiver or request.answers.put)(self._ended)
         return request
 
     def ask(self, kind: str, body: Body) -> Any:
@@ -159,7 +183,7 @@ class Channel:
         self._ended = ("error", {"text": FORKED})
 
         # The parent's other threads may have held these locks.
-        self._writing, self._needs_reader, self.has_ended = threading.Lock(), threading.Event(), threading.Event()
+        self._writing, self._needs_reader, self.has_ended = threading.RLock(), threading.Event(), threading.Event()
         self._needs_reader.set()
         self.has_ended.set()
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import queue
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextvars import ContextVar
@@ -96,19 +95,18 @@ def _requesting(
     enclosing = (lock for lock in _enclosing.get() if lock._name == name and lock._request.channel is channel)
     if timeout is None and any(lock.is_held and lock._holder == _caller() for lock in enclosing):
         raise Error(f"the caller holds the lock {name!r} already, and would wait for itself; take it only once")
-    answers: queue.SimpleQueue[Message] = queue.SimpleQueue()
+    request = channel.new_request()
 
     def receive(answer: Message) -> None:
-        answers.put(answer)
+        request.answers.put(answer)
         wake()
 
     body = {"name": name, "ttl": plain(ttl), "seconds": plain(timeout)}
-    request = channel.open("lock", body, receive, blocks=blocks)
-    request.answers = answers
     run = current.get(None)
     locks = run.locks if run else set()
-    locks.add(request)
     try:
+        locks.add(request)
+        channel.begin(request, "lock", body, receive, blocks=blocks)
         yield request
     except BaseException:
         request.close()
