@@ -16,6 +16,7 @@ use std::{
     time::Duration,
 };
 
+use esker_coord_runtime::BacklogEntry;
 use esker_coord_runtime::Executor;
 use esker_support::text::printable;
 use parking_lot::Mutex;
@@ -26,7 +27,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    backlog::{Backlog, Charge},
+    backlog::RequestBacklog,
     messages::{CancelReason, Hello, Outgoing, Request, RunMessage, to_json},
     write_buffer::WriteBuffer,
 };
@@ -56,7 +57,7 @@ type InboxSender = mpsc::UnboundedSender<Parsed<RunMessage>>;
 pub(super) struct Incoming {
     pub(super) tag: u64,
     pub(super) request: Parsed<Request>,
-    pub(super) charge: Charge,
+    pub(super) charge: BacklogEntry,
 }
 
 /// The size of an answer, which decides how its memory is limited.
@@ -83,7 +84,7 @@ pub(crate) struct Link {
     /// The direct answers, if there is an output for them.
     direct_buffer: Option<WriteBuffer>,
     next_direct_request: Mutex<Option<u64>>,
-    backlog: Backlog,
+    backlog: RequestBacklog,
     large_reads: LargeReads,
     runs: Mutex<RunTable>,
     /// The program's registration with its dispatcher, while it takes jobs.
@@ -290,7 +291,7 @@ impl Link {
                             if letter == DIRECT_TAG_PREFIX {
                                 *self.next_direct_request.lock() = Some(tag);
                             }
-                            let charge = self.backlog.charge(line.len());
+                            let charge = self.backlog.add(line.len());
                             drop(requests.send(Incoming { tag, request, charge }).await);
                         }
                     }

@@ -5,6 +5,7 @@ use std::{
     mem::take,
 };
 
+use esker_coord_runtime::BacklogEntry;
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncWrite, AsyncWriteExt as _},
@@ -12,10 +13,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    backlog::{Backlog, Charge},
-    messages::Outgoing,
-};
+use super::{backlog::RequestBacklog, messages::Outgoing};
 
 /// Large messages wait while so much is not written yet.
 pub(super) const MAX_UNSENT_BYTES: usize = 4 << 20;
@@ -32,12 +30,18 @@ pub(super) struct WriteBuffer {
 #[derive(Default)]
 struct Unsent {
     lines: Vec<u8>,
-    charges: Vec<Charge>,
+    charges: Vec<BacklogEntry>,
 }
 
 impl WriteBuffer {
     /// Adds a line with this tag and message. With a backlog, the line is charged to it until it is written.
-    pub(super) fn push(&self, letter: char, number: u64, message: &Outgoing<'_>, backlog: Option<&Backlog>) {
+    pub(super) fn push(
+        &self,
+        letter: char,
+        number: u64,
+        message: &Outgoing<'_>,
+        backlog: Option<&RequestBacklog>,
+    ) {
         let Unsent { lines, charges } = &mut *self.unsent.lock();
         let start = lines.len();
         write!(lines, "{letter}{number} ").expect("a vector takes all bytes");
@@ -54,7 +58,7 @@ impl WriteBuffer {
         }
 
         lines.push(b'\n');
-        charges.extend(backlog.map(|backlog| backlog.charge(lines.len() - start)));
+        charges.extend(backlog.map(|backlog| backlog.add(lines.len() - start)));
         self.has_unsent.notify_one();
     }
 

@@ -83,6 +83,7 @@ pub use tokio_util::sync::CancellationToken;
 pub use worker::tower::serve;
 pub use worker::{
     attempt::{Attempt, facts::FailureObserver, result_waits::ResultWait},
+    byte_backlog::{BacklogEntry, ByteBacklog},
     consumer::{
         BatchHandler, Consumer, ConsumerStop, ReadyBatches,
         options::{ConsumerOptions, DEFAULT_BATCH_TIMEOUT},
@@ -91,7 +92,7 @@ pub use worker::{
     dispatcher::{Execution, dispatch},
     error::{FailureCause, JobError, JobFailure},
     executors::{Executor, ExecutorId, ExecutorSlot, Executors},
-    hook_backlog::{BacklogEntry, HookBacklog},
+    hook_backlog::HookBacklog,
     isolation::{DispatcherGroup, SimulatedProcess},
     options::WorkOptions,
     outcomes::{JobMetrics, Measurement, Observers},

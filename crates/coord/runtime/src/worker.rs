@@ -13,6 +13,7 @@
 //!    in other processes.
 
 pub(crate) mod attempt;
+pub(crate) mod byte_backlog;
 pub(crate) mod consumer;
 mod deaths;
 pub(crate) mod decline;

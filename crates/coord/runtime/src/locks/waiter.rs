@@ -55,7 +55,7 @@ async fn line_has_moved(wakes: &mut WakeReceiver, ahead: u32) -> Result<()> {
     Ok(())
 }
 
-/// Whether other waiters may use the same owner name. A waiter with a shared one never frees the lock.
+/// Whether other waiters may use the same owner name. If they may, this waiter never frees the lock.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OwnerKind {
     Unique,
@@ -66,7 +66,7 @@ pub(crate) enum OwnerKind {
 #[derive(Clone, Copy)]
 struct Reservation {
     last_fence: i64,
-    /// When this waiter first saw it.
+    /// The time at which this waiter first saw the reservation.
     since: Instant,
 }
 

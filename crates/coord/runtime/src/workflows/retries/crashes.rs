@@ -5,7 +5,7 @@ use std::mem::take;
 
 use crate::{Attempt, AttemptNote, Crash, JobError};
 
-/// What has happened to the handler's process by the end of a run.
+/// The state of the handler's process at the end of a run.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum ProcessOutcome {
     Survived,
