@@ -16,6 +16,7 @@ pub(crate) mod jobs;
 pub(crate) mod journal;
 mod keyed;
 pub(crate) mod keys;
+pub(crate) mod large_writes;
 pub(crate) mod new_jobs;
 pub(crate) mod places;
 pub(crate) mod polls;

@@ -10,7 +10,7 @@ use crate::{
     Error, Savepoint,
     handle::Handle,
     requests::{BeginHeld, HeldCall, HeldCalls, Request},
-    write::write,
+    write::{CommitMode, new_write},
 };
 
 /// A transaction that occupies the writer until it ends. Every other write to the file waits, also in other processes,
@@ -57,8 +57,17 @@ impl HeldTransaction {
         T: Send + 'static,
         E: From<Error> + Send + 'static,
     {
+        self.run_in_mode(work, CommitMode::Grouped).await
+    }
+
+    async fn run_in_mode<T, E, F>(&mut self, work: F, mode: CommitMode) -> Result<T, E>
+    where
+        F: FnOnce(&mut Savepoint<'_>) -> Result<T, E> + Send + 'static,
+        T: Send + 'static,
+        E: From<Error> + Send + 'static,
+    {
         self.handle.check_process()?;
-        let (write, answer) = write(work);
+        let (write, answer) = new_write(work, mode);
         if self.calls.queue.push(HeldCall::Run(write)).await.is_err() {
             return Err(self.calls.reason().into());
         }
@@ -84,6 +93,17 @@ impl HeldTransaction {
         }
         ended.await.unwrap_or_else(|_| Err(self.calls.reason()))
     }
+}
+
+/// Like [`HeldTransaction::run`], but an error or a panic rolls back the whole transaction.
+/// [`write_alone`](crate::write_alone) says when that pays.
+pub async fn run_without_savepoint<T, E, F>(held: &mut HeldTransaction, work: F) -> Result<T, E>
+where
+    F: FnOnce(&mut Savepoint<'_>) -> Result<T, E> + Send + 'static,
+    T: Send + 'static,
+    E: From<Error> + Send + 'static,
+{
+    held.run_in_mode(work, CommitMode::Alone).await
 }
 
 impl Drop for HeldTransaction {

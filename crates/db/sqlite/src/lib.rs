@@ -123,7 +123,7 @@ mod work_queue;
 pub use database::{Database, WeakDatabase};
 pub use error::Error;
 pub use esker_db_api::{Channel, Clock, Outcome, RESERVED, WakeReceiver, WorkerRegistry, block_on};
-pub use held::HeldTransaction;
+pub use held::{HeldTransaction, run_without_savepoint};
 pub use options::{Options, Synchronous, check_duration};
 pub use savepoint::Savepoint;
 pub use schema::{Schema, in_memory, script};

@@ -13,14 +13,9 @@ use crate::{
     workflows::repair,
 };
 
-/// With more unique keys, a batch gets a transaction of its own (CX-18).
-const MAX_KEYS_IN_SAVEPOINT: usize = 100;
-/// So does an acknowledgement of more jobs.
-const MAX_ACKS_IN_SAVEPOINT: usize = 1000;
-
 impl QueueEngine for SqliteEngine {
     fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
-        if claims.len() > MAX_ACKS_IN_SAVEPOINT {
+        if queues::large_writes::is_large_ack(&claims) {
             return self.write_alone_at(move |tx, now| queues::ack(tx, &queue, &claims, now));
         }
         self.write_at(move |tx, now| queues::ack(tx, &queue, &claims, now))
@@ -93,7 +88,7 @@ impl QueueEngine for SqliteEngine {
     }
 
     fn enqueue(&self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        if jobs.iter().filter(|job| job.keys.unique().is_some()).count() > MAX_KEYS_IN_SAVEPOINT {
+        if queues::large_writes::is_large_enqueue(&jobs) {
             return self.write_alone_at(move |tx, now| queues::enqueue(tx, &queue, &jobs, now));
         }
         self.write_at(move |tx, now| queues::enqueue(tx, &queue, &jobs, now))

@@ -7,7 +7,7 @@ use esker_coord_api::{
     LocalName, Name, NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent,
     channels,
 };
-use esker_db_sqlite::{HeldTransaction, Savepoint};
+use esker_db_sqlite::{HeldTransaction, Savepoint, run_without_savepoint};
 
 use super::effects::{CallerError, with_caller_error};
 use crate::{Error, queues, schedules, streams, workflows::steps};
@@ -53,14 +53,32 @@ impl SqliteTransaction {
         let clock = self.clock.clone();
         Box::pin(async move { Ok(self.held.run(move |tx| work(tx, clock.now())).await?) })
     }
+
+    /// Like [`write_at`](Self::write_at), but an error rolls back the whole transaction (CX-18).
+    fn write_large_at<T, F>(&mut self, work: F) -> BoxFuture<'_, Result<T>>
+    where
+        F: FnOnce(&mut Savepoint<'_>, i64) -> Result<T, Error> + Send + 'static,
+        T: Send + 'static,
+    {
+        let clock = self.clock.clone();
+        Box::pin(
+            async move { Ok(run_without_savepoint(&mut self.held, move |tx| work(tx, clock.now())).await?) },
+        )
+    }
 }
 
 impl EngineEffects for SqliteTransaction {
     fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        if queues::large_writes::is_large_enqueue(&jobs) {
+            return self.write_large_at(move |tx, now| queues::enqueue(tx, &queue, &jobs, now));
+        }
         self.write_at(move |tx, now| queues::enqueue(tx, &queue, &jobs, now))
     }
 
     fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
+        if queues::large_writes::is_large_ack(&claims) {
+            return self.write_large_at(move |tx, now| queues::ack(tx, &queue, &claims, now));
+        }
         self.write_at(move |tx, now| queues::ack(tx, &queue, &claims, now))
     }
 

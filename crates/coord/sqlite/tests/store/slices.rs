@@ -6,7 +6,7 @@ use std::{
 };
 
 use esker_coord_runtime::{Clock, NewJob, Repeat, Start};
-use esker_coord_sqlite::{Error, Settings, rusqlite::Connection};
+use esker_coord_sqlite::{Error, Settings, SqliteTransaction, rusqlite::Connection};
 use esker_db_sqlite::write_alone;
 
 use crate::support::{Fixture, engine};
@@ -210,5 +210,25 @@ async fn cx_18_an_acknowledgement_of_over_1_000_jobs_has_its_own_transaction() {
         .unwrap();
         assert_eq!(acked, count);
         assert_eq!(fx.stats().commits, before + commits, "{count} jobs");
+    }
+}
+
+#[tokio::test]
+async fn cx_18_only_a_batch_with_over_100_unique_keys_takes_its_transaction_along_when_it_fails() {
+    for (keys, is_committed) in [(100, true), (101, false)] {
+        let fx = Fixture::new();
+        let mut transaction = fx.store.begin().await.unwrap();
+        let refuse = "CREATE TRIGGER refuse AFTER INSERT ON esker_jobs WHEN NEW.id = 50 \
+            BEGIN SELECT RAISE(ABORT, 'refused'); END";
+        let held = SqliteTransaction::of(&mut transaction).unwrap();
+        held.run(move |tx| Ok::<_, Error>(tx.connection().execute_batch(refuse)?))
+            .await
+            .unwrap();
+        transaction.enqueue("q", "earlier").await.unwrap();
+
+        let batch = (0..keys).map(|key| NewJob::new("x").unique(key.to_string(), Repeat::Replace));
+        assert!(transaction.enqueue_batch("q", batch).await.is_err());
+        assert_eq!(transaction.commit().await.is_ok(), is_committed, "{keys} keys");
+        assert_eq!(fx.ask("SELECT count(*) FROM esker_jobs"), i64::from(is_committed));
     }
 }
