@@ -104,6 +104,29 @@ pub async fn cj_12_a_job_replaces_or_postpones_the_other(world: World) {
     assert!(queue.claim_one("w").await.unwrap().is_none());
 }
 
+pub async fn cj_12_a_batch_replaces_its_own_jobs_in_order(world: World) {
+    let queue = world.queue("q");
+    let older = queue.enqueue(unique("older", Repeat::Skip)).await.unwrap();
+    let batch = [
+        unique("skipped", Repeat::Skip),
+        unique("first", Repeat::Replace),
+        NewJob::new("other key").unique("other", Repeat::Replace),
+        unique("second", Repeat::Replace),
+        NewJob::new("no key"),
+        unique("skipped", Repeat::Skip),
+        unique("third", Repeat::Replace),
+        unique("last", Repeat::Replace),
+    ];
+    let ids = queue.enqueue_batch(batch).await.unwrap();
+
+    assert_eq!((ids[0], ids[5]), (older, ids[3]));
+    for replaced in [older, ids[1], ids[3], ids[6]] {
+        assert!(queue.get_job(replaced).await.unwrap().is_none());
+    }
+    assert_eq!(queue.enqueue(unique("x", Repeat::Skip)).await.unwrap(), ids[7]);
+    assert_eq!(claimable(&queue).await, ["other key", "no key", "last"]);
+}
+
 /// The job that stands must find everything that the transaction has written.
 pub async fn cj_12_the_job_that_stands_runs_after_the_transaction_that_met_it(world: World) {
     let queue = world.queue("q");

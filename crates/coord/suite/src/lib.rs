@@ -359,6 +359,7 @@ macro_rules! all_rules {
                 cj_12_a_job_is_skipped_while_another_with_its_key_waits,
                 cj_12_a_job_is_skipped_until_the_other_is_done,
                 cj_12_a_job_replaces_or_postpones_the_other,
+                cj_12_a_batch_replaces_its_own_jobs_in_order,
                 cj_12_the_job_that_stands_runs_after_the_transaction_that_met_it,
                 cj_12_a_transaction_meets_its_own_jobs,
                 cj_12_concurrent_enqueues_of_one_key_store_one_job,

@@ -81,6 +81,9 @@ DECLARE
     keeps_journal boolean;
     journals boolean[];
     declared jsonb[];
+    -- For each job: whether a later one of this call replaces it, and the position of the earlier one that it replaces.
+    are_replaced boolean[];
+    replaced_positions int[];
 BEGIN
     FOR i IN 1 .. cardinality(queue_names) LOOP
         declared[i] := {schema}.declared_options(queue_names[i]);
@@ -135,6 +138,17 @@ BEGIN
             END;
         END IF;
 
+        -- A job that this call replaces again stays out of the keys' index, where each later search would read its entry.
+        -- A serializable transaction must not search for it by its id (CX-22).
+        IF cardinality(job_queues) > 1 AND 'replace' = ANY (repeats) AND NOT {schema}.is_serializable() THEN
+            SELECT array_agg(k.is_replaced ORDER BY k.position), array_agg(k.replaces ORDER BY k.position)
+                INTO are_replaced, replaced_positions
+                FROM (SELECT j.position, j.key IS NOT NULL AND lead(j.repeat) OVER same_key = 'replace' AS is_replaced,
+                        CASE WHEN j.key IS NOT NULL AND j.repeat = 'replace' THEN lag(j.position) OVER same_key END AS replaces
+                    FROM unnest(job_queues, unique_keys, repeats) WITH ORDINALITY AS j (queue, key, repeat, position)
+                    WINDOW same_key AS (PARTITION BY queue_names[j.queue] COLLATE "C", j.key COLLATE "C" ORDER BY j.position)) k;
+        END IF;
+
         -- One by one, because each job may have the key of an earlier one. The arrays are unnested, because a
         -- subscript reads an array with texts or nulls from its start.
         FOR job IN SELECT unnest(job_queues) AS queue, unnest(delays) AS delay, unnest(run_ats) AS run_at,
@@ -143,10 +157,14 @@ BEGIN
             unnest(boundaries) AS boundary, unnest(payloads) AS payload, unnest(unique_keys) AS unique_key,
             unnest(repeats) AS repeat, unnest(serial_keys) AS serial_key,
             unnest(serial_limits) AS serial_limit, unnest(trace_contexts) AS trace_context,
-            unnest(job_options) AS options
+            unnest(job_options) AS options, unnest(are_replaced) AS is_replaced, unnest(replaced_positions) AS replaces
         LOOP
             queue_name := queue_names[job.queue];
             start_s := coalesce({schema}.after(now_s, job.delay), job.run_at, now_s);
+            IF NOT repeated[job.replaces] THEN
+                PERFORM {schema}.cancel(queue_name, j.id) FROM {schema}.jobs j
+                    WHERE j.id = ids[job.replaces] AND NOT {schema}.is_dying(j, now_s);
+            END IF;
 
             -- The key may belong to a job that the transaction does not see. With a strict isolation level,
             -- that is a conflict.
@@ -163,12 +181,13 @@ BEGIN
 
                 INSERT INTO {schema}.jobs AS j (id, queue, state, run_at, expires_at, priority, max_attempts,
                         visibility_timeout_s, backoff_base_s, dead_letter_retention_s, created_at, boundary,
-                        payload, unique_key, key_until_done, serial_key, serial_limit, in_journal,
+                        payload, unique_key, former_key, key_until_done, serial_key, serial_limit, in_journal,
                         trace_context, options, tenant, tenant_limit)
                     VALUES (nextval('{schema}.job_id'), queue_name,
                         {schema}.first_state(job.serial_key, job.options), start_s,
                         {schema}.after(start_s, job.expires), coalesce(job.priority, 0), coalesce(job.attempts, 3),
-                        coalesce(job.visibility, 300), coalesce(job.backoff, 5), job.retention, now_s, job.boundary, job.payload, job.unique_key,
+                        coalesce(job.visibility, 300), coalesce(job.backoff, 5), job.retention, now_s, job.boundary, job.payload,
+                        CASE WHEN job.is_replaced IS NOT TRUE THEN job.unique_key END, CASE WHEN job.is_replaced THEN job.unique_key END,
                         CASE WHEN job.unique_key IS NOT NULL THEN (job.repeat = 'skip_until_done') IS TRUE END,
                         job.serial_key, CASE WHEN job.serial_key IS NOT NULL THEN coalesce(job.serial_limit, 1) END,
                         journals[job.queue], job.trace_context,

@@ -249,6 +249,19 @@ async fn cj_55_a_transaction_that_repeats_keys_reads_a_few_pages_for_each_enqueu
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
+async fn cj_55_a_batch_that_replaces_one_key_reads_a_few_pages_for_each_job() {
+    let database = Database::with_tables();
+    let client = database.client().await;
+    client.batch_execute(&batch(1, 1)).await.unwrap();
+
+    let sql = "SELECT esker.enqueue_jobs('q', array_agg('x'::text), \
+        jsonb_agg(jsonb_build_object('unique_key', '1', 'on_repeat', 'replace'))) FROM generate_series(1, 4000)";
+    let read = pages(&client, sql).await;
+    assert!(read < 4000 * 40, "{read} pages");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cj_55_keys_are_free_and_leave_no_rows_after_any_end_of_their_transaction() {
     let database = Database::with_tables();
     let other = database.client().await;
