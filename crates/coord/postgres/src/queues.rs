@@ -13,6 +13,7 @@ pub(crate) mod job;
 pub(crate) mod new_jobs;
 pub(crate) mod places;
 pub(crate) mod polls;
+pub(crate) mod quiet_queues;
 pub(crate) mod results;
 pub(crate) mod settings;
 

@@ -7,7 +7,9 @@
 //! The server may scan the whole table of queues or streams while its statistics say that the table is small. Its next
 //! `ANALYZE` corrects that.
 
-use esker_coord_api::{CheckedJob, Claim, Claimed, JobExtras, LocalName, Name, NewEvent, Start};
+use esker_coord_api::{
+    CheckedJob, Claim, ClaimRequest, Claimed, JobExtras, LocalName, Name, NewEvent, Start,
+};
 use esker_db_postgres::{Database, Error};
 use tokio_postgres::types::Type;
 
@@ -86,21 +88,25 @@ pub(crate) async fn enqueue(
     Ok(rows.first().map(|row| row.get(0)))
 }
 
-const CLAIM: &str = "SELECT {schema}.claim_one($1, $2, $3, $4)";
+const CLAIM: &str = "SELECT {schema}.claim_one($1, $2, $3, $4, $5)";
 
 /// Claims the first job of a queue. Returns `None` if that job is not free or has crashed a worker, if the queue has
-/// settings, or if the general statement must first deal with something overdue, such as an expired claim.
+/// settings, or if the general statement must first deal with something overdue, such as an expired claim. A request for
+/// several jobs also gets `None` if a second one may be ready.
 pub(crate) async fn claim(
     database: &Database,
-    queue: &Name,
+    request: &ClaimRequest,
     worker: &LocalName,
     token: i64,
 ) -> Result<Option<Claimed>, Error> {
+    let queue = &request.queue;
+    let must_be_lone = request.count > 1;
     let parameters = [
         (&database.now() as _, Type::INT8),
         (&queue.as_str() as _, Type::TEXT),
         (&token as _, Type::INT8),
         (&escape(worker.as_str()) as _, Type::TEXT),
+        (&must_be_lone as _, Type::BOOL),
     ];
     let rows = database.write(CLAIM, &parameters).await?;
     Ok(first_value::<Option<Record<'_>>>(&rows)?.map(|record| Claimed {

@@ -359,15 +359,28 @@ END $$;
 
 -- As `claim_many`, for one job and without lists. It takes the first job of the index, and nothing if that job is not free or has
 -- crashed, or if the queue has settings, or claims, jobs or keys that `claim_many` must change first.
+-- With `must_be_lone`, it also takes nothing if another job may be ready (CQ-41).
 -- The job is one value, because the server takes 30 us to make columns of it.
-CREATE OR REPLACE FUNCTION {schema}.claim_one(given_now bigint, queue_name text, claim bigint, claimed_by text)
-RETURNS record LANGUAGE plpgsql
+CREATE OR REPLACE FUNCTION {schema}.claim_one(
+    given_now bigint, queue_name text, claim bigint, claimed_by text, must_be_lone boolean DEFAULT false
+) RETURNS record LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
     now_s bigint := {schema}.clock(given_now);
     claimed record;
 BEGIN
+    IF must_be_lone THEN
+        -- If the second job of the index is not due, only a job of a lower priority can be.
+        PERFORM FROM (SELECT j.priority, j.run_at FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim')
+                ORDER BY j.priority DESC, j.run_at OFFSET 1 LIMIT 1) s
+            WHERE s.run_at <= now_s OR (SELECT true FROM {schema}.jobs j
+                WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim') AND j.priority < s.priority
+                ORDER BY j.priority DESC LIMIT 1);
+        IF FOUND THEN
+            RETURN NULL;
+        END IF;
+    END IF;
     UPDATE {schema}.jobs j SET state = CASE WHEN j.attempts + 1 < j.max_attempts THEN 'processing' ELSE 'final_attempt' END,
             attempts = j.attempts + 1, token = claim, worker = claimed_by, claimed_at = now_s,
             claim_expires_at = {schema}.after(now_s, j.visibility_timeout_s),

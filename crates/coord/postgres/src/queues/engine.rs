@@ -134,6 +134,7 @@ impl QueueEngine for PostgresEngine {
         let call = ExchangeCall {
             min_batch_sizes: min_batch_sizes.collect(),
             snapshots: Arc::clone(&self.snapshot_watch),
+            quiet_queues: Arc::clone(&self.quiet_queues),
             exchange,
         };
         submit(&self.exchanges, call)

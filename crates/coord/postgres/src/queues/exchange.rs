@@ -7,8 +7,8 @@
 use std::{borrow::Cow, sync::Arc};
 
 use esker_coord_api::{
-    Admission, ClaimReply, ClaimRequest, Claimed, Crash, Exchange, ExchangeReply, LocalName,
-    MAX_EXPIRED_PER_CLAIM, Name, RiskyJob,
+    Admission, ClaimReply, Claimed, Crash, Exchange, ExchangeReply, LocalName, MAX_EXPIRED_PER_CLAIM, Name,
+    RiskyJob,
 };
 use esker_db_postgres::{Call, Database, Error as DatabaseError};
 use tokio_postgres::{Row, types::Type};
@@ -17,6 +17,7 @@ use super::{
     acks::{GroupedAcks, index_of},
     bookmarks::{Bookmarks, SnapshotWatch},
     job,
+    quiet_queues::QuietQueues,
 };
 use crate::{Error, single_row, streams::MAX_BYTES, text::escape};
 
@@ -55,6 +56,7 @@ pub(crate) struct ExchangeCall {
     pub(crate) min_batch_sizes: Vec<Option<i32>>,
     /// All calls of a store share this watch, so a batch uses that of its first call.
     pub(crate) snapshots: Arc<SnapshotWatch>,
+    pub(crate) quiet_queues: Arc<QuietQueues>,
 }
 
 impl Call for ExchangeCall {
@@ -78,7 +80,7 @@ impl Call for ExchangeCall {
             .fold(0, usize::saturating_add);
         let bookmarks = calls[0].snapshots.bookmarks(database, wanted).await;
 
-        // A lone request for one job first tries a cheaper statement.
+        // A lone request that expects one job first tries a cheaper statement.
         if let [call] = calls
             && bookmarks.is_none()
             && call.min_batch_sizes == [None]
@@ -126,12 +128,16 @@ impl Call for ExchangeCall {
                 }
             }
         }
+
+        for (call, reply) in calls.iter().zip(&replies) {
+            call.quiet_queues.note_reply(&call.exchange, reply);
+        }
         Ok(replies)
     }
 }
 
 impl ExchangeCall {
-    /// Tries the cheaper statement, if the exchange only asks for one job. That statement never takes a suspect, but it
+    /// Tries the cheaper statement, if the exchange only asks for one job, or only for jobs of a quiet queue. That statement never takes a suspect, but it
     /// cannot apply a minimum priority or exclude other last attempts. `None` means that the full statement must run.
     async fn claim_single(&self, database: &Database) -> Result<Option<Claimed>, DatabaseError> {
         let Exchange {
@@ -140,19 +146,17 @@ impl ExchangeCall {
             worker,
             token,
         } = &self.exchange;
-        match &claims[..] {
-            [
-                ClaimRequest {
-                    queue,
-                    count: 1,
-                    ahead: _,
-                    min_priority: i64::MIN,
-                    admission,
-                },
-            ] if acks.is_empty() && *admission != Admission::NoLastAttempts => {
-                single_row::claim(database, queue, worker, *token).await
-            }
-            _ => Ok(None),
+        let ([request], []) = (&claims[..], &acks[..]) else {
+            return Ok(None);
+        };
+
+        let expects_one =
+            request.count == 1 || request.count > 1 && self.quiet_queues.contains(&request.queue);
+        let takes_any = request.min_priority == i64::MIN && request.admission != Admission::NoLastAttempts;
+        if expects_one && takes_any {
+            single_row::claim(database, request, worker, *token).await
+        } else {
+            Ok(None)
         }
     }
 }

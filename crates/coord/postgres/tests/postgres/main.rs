@@ -28,6 +28,7 @@ mod options;
 mod plain_sql;
 mod processes;
 mod queues;
+mod quiet_queues;
 mod schedules;
 mod serializable;
 mod standby;

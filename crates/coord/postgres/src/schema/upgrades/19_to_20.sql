@@ -45,7 +45,7 @@ CREATE TABLE IF NOT EXISTS {schema}.removed_jobs (
 INSERT INTO {schema}.removed_jobs SELECT 'unknown', last_value FROM {schema}.job_id WHERE is_called ON CONFLICT DO NOTHING;
 
 ALTER TABLE {schema}.jobs SET (fillfactor = 40);
-DROP FUNCTION IF EXISTS {schema}.claim_many, {schema}.ack;
+DROP FUNCTION IF EXISTS {schema}.claim_many, {schema}.claim_one, {schema}.ack;
 CREATE TABLE IF NOT EXISTS {schema}.batch_claims (
     queue text COLLATE "C" NOT NULL,
     token bigint NOT NULL,
