@@ -114,7 +114,7 @@ impl Identity {
             failure: Mutex::default(),
             node: OnceLock::new(),
         };
-        identity.read_files()?;
+        identity.install_from_files()?;
         Ok(Arc::new(identity))
     }
 
@@ -179,7 +179,7 @@ impl Identity {
     /// Reads the files again. If they are unusable, the present certificate stays.
     async fn reload_files(self: &Arc<Self>) {
         let identity = Arc::clone(self);
-        let failure = spawn_blocking(move || identity.read_files().err()).await;
+        let failure = spawn_blocking(move || identity.install_from_files().err()).await;
         let failure = failure
             .unwrap_or_default()
             .map(|error| Diagnosis { error, remedy: None });
@@ -193,7 +193,8 @@ impl Identity {
         }
     }
 
-    fn read_files(&self) -> Result<(), String> {
+    /// Does nothing if the certificate comes from an authority.
+    fn install_from_files(&self) -> Result<(), String> {
         let CertificateSource::Files { certificate, key } = &self.source else {
             return Ok(());
         };

@@ -31,14 +31,14 @@ impl Administration {
     /// All invites.
     pub fn invites(&self) -> Vec<Invite> {
         Invites::new(&self.node.settings())
-            .of(Operator::Local)
+            .visible_to(Operator::Local)
             .cloned()
             .collect()
     }
 
     /// Says why nobody can use an invite now. Returns `None` if it can be used.
     pub fn lapse_of(&self, invite: &Invite, now: i64) -> Option<&'static str> {
-        Invites::new(&self.node.settings()).lapse_of(invite, now)
+        Invites::new(&self.node.settings()).why_unusable(invite, now)
     }
 
     /// Applies `change`, a change of the relay's settings that makes its `entry` a member, and ends that membership

@@ -77,7 +77,7 @@ impl Membership for Members {
         [color, order]: [Option<String>; 2],
     ) -> Vec<Record> {
         let role = role.entry.clone();
-        let looks = InviteRecord::Looks { role, color, order };
+        let looks = InviteRecord::RoleStyle { role, color, order };
         settings
             .rules
             .has_members
@@ -100,7 +100,7 @@ impl Membership for Members {
                 _ => {
                     let settings = node.settings();
                     let open = Invites::new(&settings)
-                        .of(by)
+                        .visible_to(by)
                         .filter(|invite| invite.lapse(node.clock.now()).is_none());
                     return Ok(open.map(|invite| invite.code.clone()).collect());
                 }
@@ -217,7 +217,7 @@ impl Part for Members {
 /// Stores a new invite, if its creator may make it.
 pub(crate) async fn invite(node: &Node, invite: Invite) -> Result<(), ChangeError> {
     let decide = |settings: &Settings| {
-        Invites::new(settings).check(&invite)?;
+        Invites::new(settings).check_new(&invite)?;
         Ok(vec![InviteRecord::Invite(invite).into()])
     };
     node.change_in_turn(decide).await.map(drop)

@@ -114,7 +114,9 @@ fn relay_94_a_start_is_linear_in_the_settings_and_a_change_is_not() {
                 apply(&mut next, records(size));
                 assert!(!lists(&next).is_empty() && next.lapses_at(NOW).next().is_none());
                 assert_eq!(
-                    Invites::new(&next).of(Operator::Key(PublicKey([0; 32]))).count(),
+                    Invites::new(&next)
+                        .visible_to(Operator::Key(PublicKey([0; 32])))
+                        .count(),
                     0
                 );
             });

@@ -5,10 +5,12 @@
 //! the quarantine, and comes back if the settings keep it again.
 //!
 //! - `pruner.rs` applies the rules, `size.rs` the size limit, and `expiry.rs` the events' own expiry.
+//! - `pass.rs` runs the pruner for a node, and notices changed settings.
 //! - `removals.rs` moves events into the quarantine, and `restoration.rs` brings them back.
 //! - `timeline.rs` tells how long the relay has run.
 
 mod expiry;
+mod pass;
 mod pruner;
 mod removals;
 mod restoration;
@@ -21,12 +23,12 @@ use esker_events_api::{Error, EventStore};
 use tokio::time::{Instant, sleep};
 
 pub use self::pruner::Pruned;
-use self::pruner::{Pruner, prune};
 pub(crate) use self::{
     expiry::service as expiry_service,
-    pruner::AppliedSettings,
+    pass::AppliedSettings,
     timeline::{Timeline, set_back},
 };
+use self::{pass::prune, pruner::Pruner};
 use super::{Service, ServiceError};
 use crate::{
     node::Node,

@@ -1,27 +1,26 @@
-//! The leader's attempts to get a certificate: when they begin, and how they retry (RELAY-132, 133, 189, 191).
+//! Decides when the leader orders a certificate (RELAY-132, 133, 189, 191).
 //!
-//! [`keep_valid`] reloads the stored [`CertificateEntry`] in a loop, and takes the [`NextStep`] that follows from it.
-//! An attempt may place several orders, and resumes each after brief failures. `protocol.rs` has the steps of one
-//! order. All progress is stored, so a new leader continues where the last one stopped.
+//! [`keep_valid`] reloads the stored [`CertificateEntry`] in a loop, and takes the [`NextStep`] that follows from it. All
+//! progress is stored, so a new leader continues where the last one stopped. `attempt.rs` has one attempt to get a
+//! certificate, which may place several orders, and `protocol.rs` has the steps of one order.
 
+mod attempt;
 mod protocol;
 mod transport;
 
 use std::{sync::Arc, time::Duration};
 
-use esker_db_api::Backoff;
 use esker_external::{HttpClient, RetryPolicy};
 use instant_acme::CertificateIdentifier;
 use tokio::time::{Instant, sleep};
 
-use self::protocol::OrderOutcome;
 use super::{
     Authority, Identity, RECHECK_SECS,
     certificate::Certificate,
     failure::{FailureCause, OrderFailure},
-    state::CertificateEntry,
+    state::{CertificateEntry, LastAttempt},
 };
-use crate::{node::Node, services::ServiceError, text::duration};
+use crate::{node::Node, services::ServiceError};
 
 /// How long a request may make no progress. It is long, because an authority may sign the certificate before it
 /// answers.
@@ -53,6 +52,12 @@ struct OrderClient {
     entry: CertificateEntry,
 }
 
+/// The times that are not stored, and so begin anew with each leader.
+struct LeaderTimers {
+    leading_since: Instant,
+    ask_for_window_at: Instant,
+}
+
 /// What the leader does next. The first variant that applies wins.
 enum NextStep<'c> {
     /// An attempt is due.
@@ -74,26 +79,28 @@ enum NextStep<'c> {
 impl<'c> NextStep<'c> {
     fn of(
         entry: &CertificateEntry,
-        now: i64,
-        leading_since: Instant,
         current: Option<&'c Certificate>,
-        ask_for_window_at: Instant,
+        now: i64,
+        timers: &LeaderTimers,
     ) -> Self {
         let due_in_secs = entry.due_at() - now;
         if due_in_secs <= 0 {
             Self::Attempt
-        } else if entry.is_ahead_of(now) && leading_since.elapsed() < CLOCK_GRACE {
+        } else if entry.is_ahead_of(now) && timers.leading_since.elapsed() < CLOCK_GRACE {
             Self::AwaitClock
         } else if entry.is_ahead_of(now) {
             Self::FollowClock
-        } else if entry.is_interrupted() {
-            Self::NoteInterruption
-        } else if entry.is_ordering() {
-            Self::AwaitRetry
-        } else if let Some(current) = current.filter(|_| ask_for_window_at <= Instant::now()) {
-            Self::AskForWindow(current)
         } else {
-            Self::Sleep(Duration::from_secs(due_in_secs.min(RECHECK_SECS).unsigned_abs()))
+            match (entry.last_attempt(), current) {
+                (LastAttempt::Unfinished, _) => Self::NoteInterruption,
+                (LastAttempt::Failed, _) => Self::AwaitRetry,
+                (LastAttempt::Succeeded, Some(current)) if timers.ask_for_window_at <= Instant::now() => {
+                    Self::AskForWindow(current)
+                }
+                (LastAttempt::Succeeded, _) => {
+                    Self::Sleep(Duration::from_secs(due_in_secs.min(RECHECK_SECS).unsigned_abs()))
+                }
+            }
         }
     }
 }
@@ -117,31 +124,18 @@ pub(super) async fn keep_valid(
         authority,
     };
     let leading_since = Instant::now();
-    let mut ask_for_window_at = leading_since;
+    let mut timers = LeaderTimers {
+        leading_since,
+        ask_for_window_at: leading_since,
+    };
 
     loop {
-        orders.entry = CertificateEntry::load(&orders.node, &orders.entry_name).await?;
-        let current = orders
-            .entry
-            .pem
-            .as_deref()
-            .and_then(|pem| Certificate::parse(pem).ok());
-        // Without a readable certificate, the renewal is due at once.
-        if current.is_none() {
-            orders.entry.forget_certificate();
-        }
-
+        let current = orders.reload_entry().await?;
         let now = orders.node.clock.now();
-        match NextStep::of(
-            &orders.entry,
-            now,
-            leading_since,
-            current.as_ref(),
-            ask_for_window_at,
-        ) {
+        match NextStep::of(&orders.entry, current.as_ref(), now, &timers) {
             NextStep::Attempt => {
                 Box::pin(orders.attempt(current.as_ref())).await?;
-                ask_for_window_at = Instant::now();
+                timers.ask_for_window_at = Instant::now();
             }
             NextStep::AwaitClock | NextStep::AwaitRetry => sleep(POLL_INTERVAL).await,
             NextStep::FollowClock => {
@@ -161,7 +155,7 @@ pub(super) async fn keep_valid(
                         WINDOW_PAUSE_MAX
                     }
                 });
-                ask_for_window_at = Instant::now() + pause.clamp(WINDOW_PAUSE_MIN, WINDOW_PAUSE_MAX);
+                timers.ask_for_window_at = Instant::now() + pause.clamp(WINDOW_PAUSE_MIN, WINDOW_PAUSE_MAX);
             }
             NextStep::Sleep(pause) => sleep(pause).await,
         }
@@ -169,9 +163,20 @@ pub(super) async fn keep_valid(
 }
 
 impl OrderClient {
-    /// Returns the time in unix seconds. If the clock was set back, this also moves the entry's times back by as much,
-    /// so that no pause grows longer.
-    fn now(&mut self) -> i64 {
+    /// Loads the stored entry, and returns its certificate. Without a readable one, the renewal is due at once.
+    async fn reload_entry(&mut self) -> Result<Option<Certificate>, ServiceError> {
+        self.entry = CertificateEntry::load(&self.node, &self.entry_name).await?;
+        let pem = self.entry.pem.as_deref();
+        let current = pem.and_then(|pem| Certificate::parse(pem).ok());
+        if current.is_none() {
+            self.entry.forget_certificate();
+        }
+        Ok(current)
+    }
+
+    /// Moves the entry's times back if the clock was set back, so that no pause grows longer. Returns the time in unix
+    /// seconds.
+    fn sync_with_clock(&mut self) -> i64 {
         let now = self.node.clock.now();
         self.entry.follow_clock(now);
         now
@@ -204,114 +209,5 @@ impl OrderClient {
             self.save().await?;
         }
         Ok(pause)
-    }
-
-    /// Orders a certificate, and stores the result.
-    async fn attempt(&mut self, current: Option<&Certificate>) -> Result<(), ServiceError> {
-        let now = self.now();
-        // Store the attempt as failed before it begins, so that a new leader also observes its back-off.
-        self.entry.begin_attempt(now);
-        self.save().await?;
-
-        let ordered = self.order_with_fallback(current).await;
-        let now = self.now();
-        match ordered {
-            Ok(new) => {
-                // With a wrong clock, the certificate may not look valid yet. It is stored even so, and
-                // `Identity::update` tries again to install it.
-                if let Err(error) = self.identity.install(&new.pem) {
-                    tracing::warn!(error, "cannot serve the new certificate yet; check the clock");
-                }
-                self.entry.succeed(new.pem, new.not_after - new.not_before, now);
-            }
-            Err(error) => {
-                self.entry.fail(&error, now);
-                let next = duration((self.entry.due_at() - now).max(0));
-                let remedy = error
-                    .cause
-                    .remedy(&self.identity.url.host(), self.authority.has_http_port);
-                tracing::error!(%error, remedy, "cannot get a certificate; trying again in {next}");
-            }
-        }
-
-        // A new certificate must not be lost to an outage.
-        let mut backoff = Backoff::default();
-        while let Err(error) = self.save().await {
-            tracing::warn!(%error, "cannot store the result of ordering a certificate; retrying");
-            backoff.wait().await;
-        }
-        self.identity.update(&self.node).await
-    }
-
-    /// Finishes the order of an earlier attempt, then tries TLS-ALPN-01, and then HTTP-01. Each needs an order
-    /// of its own, because one failed challenge invalidates an order (RFC 8555, section 7.1.6).
-    async fn order_with_fallback(
-        &mut self,
-        current: Option<&Certificate>,
-    ) -> Result<Certificate, OrderFailure> {
-        let mut earlier_errors = String::new();
-        let mut failure = loop {
-            let is_resumed = self.entry.order_url().is_some();
-            let used_http = self.uses_http();
-            let failure = match self.order_with_retries(current).await {
-                Ok(OrderOutcome::Issued(certificate)) => return Ok(certificate),
-                Ok(OrderOutcome::Closed(failure)) => failure,
-                Err(failure) => break failure,
-            };
-
-            // The order is closed. If its challenge has failed, the entry has switched to the other type. Another
-            // order follows in two cases: the closed one was left over from an earlier attempt, or HTTP-01 is still
-            // untried.
-            let has_fallback = !used_http && self.uses_http();
-            let now = self.now();
-            if !(is_resumed || has_fallback) || self.entry.within_limits_at() > now {
-                break failure;
-            }
-
-            tracing::warn!(error = %failure, "an order of a certificate has failed; placing another");
-            if is_resumed {
-                // This attempt's own orders start with TLS-ALPN-01, if the rate limits leave room for both types.
-                self.entry.choose_first_challenge(now);
-            } else {
-                earlier_errors = format!("{failure}; ");
-            }
-        };
-        failure.message.insert_str(0, &earlier_errors);
-        Err(failure)
-    }
-
-    /// Resumes one order after brief failures, which therefore never reach the health report.
-    async fn order_with_retries(
-        &mut self,
-        current: Option<&Certificate>,
-    ) -> Result<OrderOutcome, OrderFailure> {
-        let mut retries = self.client.retries();
-        loop {
-            let failure = match Box::pin(self.advance(current)).await {
-                Ok(outcome) => return Ok(outcome),
-                Err(failure) => failure,
-            };
-
-            let now = self.now();
-            if let Some(pause) = failure.retry_after {
-                self.entry.obey_retry_after(pause, now);
-                self.save().await?;
-            }
-
-            let may_succeed_later = match failure.cause {
-                FailureCause::RateLimited => failure.retry_after.is_some(),
-                // Any failure of an open order is worth a retry. The authority refuses a step that it has
-                // carried out already, and resuming the order reads its actual status.
-                cause => cause.is_transient() || self.entry.order_url().is_some(),
-            };
-
-            if !may_succeed_later
-                || self.entry.within_limits_at() > now
-                || !retries.wait(failure.retry_after).await
-            {
-                return Err(failure);
-            }
-            tracing::debug!(error = %failure, "resuming the order of a certificate");
-        }
     }
 }

@@ -4,27 +4,30 @@
 //!
 //! - the time for the renewal;
 //! - any pause that the authority demands, or that follows a new certificate;
-//! - the wait for the authority's rate limits, which `rate_limits.rs` counts;
+//! - the wait for the authority's rate limits, which `rate_limits.rs` counts as token buckets;
 //! - the back-off after a failure. This is the only one that an operator can skip.
 //!
-//! An *attempt* tries to get one certificate, and may place several orders. An order is opened, gets a challenge, and
-//! gets its private key once the authority's validation of that challenge has passed. Then the authority issues the
+//! An *attempt* tries to get one certificate, and may place several orders. [`LastAttempt`] says how it has ended. An
+//! order passes through the [`OrderStage`]s. Then the authority issues the
 //! certificate ([`CertificateEntry::succeed`]), or the order is dropped ([`CertificateEntry::close_order`]).
 //!
 //! An operator asks for a retry by reloading or restarting any node. All times are Unix seconds.
+
+mod part;
 
 use std::{collections::BTreeMap, time::Duration};
 
 use esker_events_api::Error;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::part::CertificateState;
 use super::{
     failure::{FailureCause, OrderFailure},
     rate_limits::{
         ACCOUNTS, CONSECUTIVE_FAILURES, FAILED_VALIDATIONS, LOST_CERTIFICATES, ORDERS, RateLimitUsage,
     },
 };
-use crate::node::{Copier, Item, Node, Part, PartFuture, Restore, Transfer};
+use crate::node::Node;
 
 /// The entries, by authority and host. Only the leader writes them.
 const BLOB: &str = "relay.certificates";
@@ -113,6 +116,27 @@ struct OpenOrder {
     progressed_at: i64,
 }
 
+/// How far the open order has come. The stages follow each other in this order.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OrderStage {
+    /// There is no order, or it has no challenge yet.
+    Unchallenged,
+    /// The authority may be checking the challenge.
+    Validating,
+    /// The validation has passed, and the order has its private key. The certificate may have been issued.
+    Finalizing,
+}
+
+/// The result of the latest attempt.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LastAttempt {
+    /// It has brought a certificate, or there has been no attempt.
+    Succeeded,
+    /// It has no result. Unless it is still running, it was interrupted, as by a restart.
+    Unfinished,
+    Failed,
+}
+
 /// An open challenge, which any node may be asked to answer.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Challenge {
@@ -157,7 +181,7 @@ impl CertificateEntry {
     /// nothing to retry.
     pub(super) async fn request_retry(node: &Node, name: &str) -> Result<Option<i64>, Error> {
         let entry = Self::load(node, name).await?;
-        if !entry.is_ordering() {
+        if entry.last_attempt() == LastAttempt::Succeeded {
             return Ok(None);
         }
         node.save_blob(RETRY_BLOB, &fastrand::u64(1..)).await?;
@@ -188,9 +212,24 @@ impl CertificateEntry {
         node.save_blob(BLOB, &entries).await
     }
 
-    /// True from the first attempt until there is a new certificate.
-    pub(super) fn is_ordering(&self) -> bool {
-        self.attempts > 0
+    pub(super) fn last_attempt(&self) -> LastAttempt {
+        if self.attempts == 0 {
+            LastAttempt::Succeeded
+        } else if self.error.is_none() {
+            LastAttempt::Unfinished
+        } else {
+            LastAttempt::Failed
+        }
+    }
+
+    fn order_stage(&self) -> OrderStage {
+        if self.order_key().is_some() {
+            OrderStage::Finalizing
+        } else if self.challenge.is_some() {
+            OrderStage::Validating
+        } else {
+            OrderStage::Unchallenged
+        }
     }
 
     /// True if a renewal should name the certificate that it replaces. Every second attempt does not, because
@@ -262,9 +301,13 @@ impl CertificateEntry {
     /// TLS-ALPN-01 goes first. While the limits allow only one validation at a time, the two challenges alternate.
     pub(super) fn choose_first_challenge(&mut self, now: i64) {
         let limits = [&FAILED_VALIDATIONS, &CONSECUTIVE_FAILURES];
-        // `close_order` flips `prefers_http` after each failed validation. It stays set only while some limit
-        // has fewer than two tokens, so that the attempt cannot try both challenges.
-        self.prefers_http &= limits.iter().any(|limit| self.usage.available_at(limit, 2) > now);
+        let can_try_both = limits
+            .iter()
+            .all(|limit| self.usage.available_at(limit, 2) <= now);
+        // Otherwise the type stays as the last failed validation has switched it.
+        if can_try_both {
+            self.prefers_http = false;
+        }
     }
 
     /// Sets the time of the next automatic attempt from the number of attempts. An open order is resumed
@@ -304,10 +347,13 @@ impl CertificateEntry {
         }
     }
 
-    /// Notes that the authority has refused the order. If the order has a key, its validation has passed and nothing
-    /// was issued. The key and the challenge are then cleared, so that `close_order` counts the order against no limit.
+    /// Notes that the authority has refused the order. A finalizing order has then neither failed a validation nor lost
+    /// a certificate, so it returns to the stage that counts against no limit.
     pub(super) fn note_rejection(&mut self) {
-        if self.order.as_mut().and_then(|order| order.key.take()).is_some() {
+        if self.order_stage() == OrderStage::Finalizing
+            && let Some(order) = &mut self.order
+        {
+            order.key = None;
             self.challenge = None;
         }
     }
@@ -315,38 +361,39 @@ impl CertificateEntry {
     /// Drops the order, and counts what it has cost. No new order is placed before this, so a crash cannot hide
     /// a failure.
     pub(super) fn close_order(&mut self, now: i64) {
-        // An order with a key may have produced a certificate that never arrived. An order with only a
-        // challenge counts as a failed validation.
-        let challenge = self.challenge.take();
-        if self.order.take().is_some_and(|order| order.key.is_some()) {
-            self.usage.spend(&LOST_CERTIFICATES, 1, now);
-        } else if challenge.is_some() {
-            self.usage.spend(&FAILED_VALIDATIONS, 1, now);
-            self.usage.spend(&CONSECUTIVE_FAILURES, 1, now);
-            // The next automatic attempt waits for the back-off, and until both buckets have tokens to spare for the
-            // operator's retries.
-            self.back_off_ends_at = (now + back_off_seconds(&AFTER_VALIDATION, self.failed_validations / 2))
-                .max(
-                    self.usage
-                        .available_at(&FAILED_VALIDATIONS, AUTOMATIC_VALIDATION_TOKENS),
-                )
-                .max(
-                    self.usage
-                        .available_at(&CONSECUTIVE_FAILURES, AUTOMATIC_CONSECUTIVE_TOKENS),
-                );
-            self.failed_validations += 1;
-            self.prefers_http = !self.prefers_http;
+        match self.order_stage() {
+            OrderStage::Unchallenged => {}
+            OrderStage::Validating => self.count_failed_validation(now),
+            OrderStage::Finalizing => self.usage.spend(&LOST_CERTIFICATES, 1, now),
         }
+        self.order = None;
+        self.challenge = None;
     }
 
-    /// True if an attempt has ended without a result, as after a restart. Call it only while no attempt is running.
-    pub(super) fn is_interrupted(&self) -> bool {
-        self.is_ordering() && self.error.is_none()
+    /// Spends the tokens of a failed validation, backs off, and switches to the other type of challenge.
+    fn count_failed_validation(&mut self, now: i64) {
+        self.usage.spend(&FAILED_VALIDATIONS, 1, now);
+        self.usage.spend(&CONSECUTIVE_FAILURES, 1, now);
+
+        // The next automatic attempt waits for the back-off, and until both buckets have tokens to spare for the
+        // operator's retries.
+        let earliest = now + back_off_seconds(&AFTER_VALIDATION, self.failed_validations / 2);
+        self.back_off_ends_at = earliest
+            .max(
+                self.usage
+                    .available_at(&FAILED_VALIDATIONS, AUTOMATIC_VALIDATION_TOKENS),
+            )
+            .max(
+                self.usage
+                    .available_at(&CONSECUTIVE_FAILURES, AUTOMATIC_CONSECUTIVE_TOKENS),
+            );
+        self.failed_validations += 1;
+        self.prefers_http = !self.prefers_http;
     }
 
-    /// Sets an error if an attempt [was interrupted](Self::is_interrupted), and returns whether it did.
+    /// Marks an unfinished attempt as failed, and returns whether there was one. Call it only while no attempt is running.
     pub(super) fn note_interruption(&mut self) -> bool {
-        let is_interrupted = self.is_interrupted();
+        let is_interrupted = self.last_attempt() == LastAttempt::Unfinished;
         if is_interrupted {
             self.error = Some("it was interrupted, for example by a restart".to_owned());
             self.cause = FailureCause::Other;
@@ -362,7 +409,7 @@ impl CertificateEntry {
 
     /// Ends an attempt without a certificate. An open order is kept for the next attempt, unless it has timed out.
     pub(super) fn fail(&mut self, failure: &OrderFailure, now: i64) {
-        let timeout = if self.order_key().is_some() && failure.cause.is_transient() {
+        let timeout = if self.order_stage() == OrderStage::Finalizing && failure.cause.is_transient() {
             FINALIZED_ORDER_TIMEOUT
         } else {
             ORDER_TIMEOUT
@@ -415,48 +462,6 @@ impl CertificateEntry {
     pub(super) fn forget_certificate(&mut self) {
         self.pem = None;
         self.renew_at = 0;
-    }
-}
-
-/// Makes the certificates follow the store when it is copied or restored, because an authority issues only a few.
-pub(crate) struct CertificateState;
-
-impl CertificateState {
-    /// Drops the certificates and the accounts, whose keys may have leaked.
-    pub(crate) async fn forget(node: &Node) -> Result<(), Error> {
-        node.store.log().save_state(BLOB.to_owned(), None).await
-    }
-}
-
-/// Copies the entries of `from` that `to` lacks, or has in an older version.
-async fn take_newer(from: &Node, to: &Node) -> Result<(), Error> {
-    let mut entries: Entries = to.blob(BLOB).await?.unwrap_or_default();
-    let mut newer: Entries = from.blob(BLOB).await?.unwrap_or_default();
-    newer.retain(|key, entry| entries.get(key).is_none_or(|own| own.saved_at < entry.saved_at));
-    if newer.is_empty() {
-        return Ok(());
-    }
-    entries.extend(newer);
-    to.save_blob(BLOB, &entries).await
-}
-
-impl Part for CertificateState {
-    fn owns(&self, item: Item<'_>) -> bool {
-        matches!(item, Item::Blob(BLOB | RETRY_BLOB))
-    }
-
-    fn copier(&self) -> Option<Box<dyn Copier>> {
-        Some(Box::new(Self))
-    }
-
-    fn carry_over<'n>(&'n self, restore: &'n Restore) -> PartFuture<'n> {
-        Box::pin(async move { Ok(take_newer(&restore.previous, &restore.node).await?) })
-    }
-}
-
-impl Copier for CertificateState {
-    fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> PartFuture<'t> {
-        Box::pin(async move { Ok(take_newer(&transfer.source, &transfer.target).await?) })
     }
 }
 

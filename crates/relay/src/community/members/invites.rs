@@ -1,23 +1,22 @@
-//! The relay's invites, and who may make them (RELAY-53). `joining.rs` decides about their use.
+//! The relay's invites, and who may make, see and use them (RELAY-53).
 //!
-//! Invites are stored in the stream of settings as [`InviteRecord`]s, and each snapshot of the settings carries the
-//! resulting [`InviteState`] as its [`Annex`]. The maps are persistent, so cloning the state is cheap.
+//! An [`Invite`] works only while its creator has the right to make it, so [`Invites`] checks that right again at each
+//! use. `state.rs` builds the invites from their stored records, and `joining.rs` decides about requests to join.
 
 mod joining;
+mod state;
 
-use std::{any::Any, sync::Arc};
-
-use esker_nostr::{PublicKey, text::has_secret_key};
-use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
+use esker_nostr::text::has_secret_key;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::joining::MembershipDecision;
+pub(super) use self::state::{InviteRecord, InviteState};
 use crate::{
-    settings::{Annex, MemberRecord, Operator, Record, Settings},
+    settings::{Operator, Settings},
     url::Url,
 };
 
-const CODE_BYTES: usize = 256;
+const CODE_BYTES_MAX: usize = 256;
 /// An admin cannot make an invite once the relay has this many.
 const TOTAL_INVITES_MAX: usize = 10_000;
 const INVITES_PER_OPERATOR: usize = 100;
@@ -86,136 +85,6 @@ pub(super) fn code_in(text: &str) -> String {
     code.map_or_else(|| text.to_owned(), |(_, code)| code.into_owned())
 }
 
-/// A record of the settings' stream that is about invites, or about the style of a role.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum InviteRecord {
-    /// Creates an invite.
-    Invite(Invite),
-    /// Deletes the invite with this code.
-    Uninvite(String),
-    /// A key has used this code. Older releases wrote this.
-    Claimed(String),
-    /// This key has used this code. Its membership was to end at `until`.
-    ClaimedBy {
-        code: String,
-        key: String,
-        until: Option<i64>,
-    },
-    /// This key has left by itself, so it may come back with a code that it has used.
-    Left(String),
-    /// A key that had left has come back.
-    Returned(String),
-    /// The colour and sort order of a role, for clients.
-    Looks {
-        role: String,
-        color: Option<String>,
-        order: Option<String>,
-    },
-}
-
-impl From<InviteRecord> for Record {
-    fn from(record: InviteRecord) -> Self {
-        Self::Members(MemberRecord::Other(serde_json::json!(record)))
-    }
-}
-
-/// The invites and the styles of roles, after all [`InviteRecord`]s so far.
-#[derive(Debug, Clone, Default)]
-pub(super) struct InviteState {
-    by_code: Map<String, Invite>,
-    /// `None` is the local operator, who uses the command line and has no key.
-    codes_by_creator: Map<Option<PublicKey>, Set<String>>,
-    /// The keys that have used each code, with the ends of their memberships.
-    claims: Map<String, Map<PublicKey, Option<i64>>>,
-    /// The keys that have left by themselves.
-    left: Set<PublicKey>,
-    /// The colour and sort order of each role.
-    pub(super) looks: Map<String, [Option<String>; 2]>,
-}
-
-impl InviteState {
-    /// The state in a snapshot of the settings, which holds it as a `dyn Annex`.
-    pub(super) fn of(settings: &Settings) -> &Self {
-        let annex = settings.stored.annex.as_deref().map(|annex| annex as &dyn Any);
-        annex
-            .and_then(<dyn Any>::downcast_ref)
-            .expect("a node's settings have the invites")
-    }
-
-    /// Deletes an invite and its claims.
-    fn remove(&mut self, code: &str) {
-        if let Some(codes) = self
-            .by_code
-            .get(code)
-            .and_then(|invite| self.codes_by_creator.get_mut(&invite.by.key()))
-        {
-            codes.remove_mut(code);
-        }
-        self.by_code.remove_mut(code);
-        self.claims.remove_mut(code);
-    }
-}
-
-impl Annex for InviteState {
-    /// Returns the state after a record, or `None` if the record is not about invites or cannot be applied.
-    fn with(&self, record: serde_json::Value) -> Option<Arc<dyn Annex>> {
-        let mut next = self.clone();
-        match serde_json::from_value(record).ok()? {
-            InviteRecord::Invite(invite) => {
-                next.remove(&invite.code);
-                let codes = next
-                    .codes_by_creator
-                    .get(&invite.by.key())
-                    .cloned()
-                    .unwrap_or_default();
-                next.codes_by_creator
-                    .insert_mut(invite.by.key(), codes.insert(invite.code.clone()));
-                next.by_code.insert_mut(invite.code.clone(), invite);
-            }
-            InviteRecord::Uninvite(code) => next.remove(&code),
-            InviteRecord::Claimed(code) => next.by_code.get_mut(&code)?.used += 1,
-            InviteRecord::ClaimedBy { code, key, until } => {
-                next.by_code.get_mut(&code)?.used += 1;
-                next.left.remove_mut(&PublicKey::from_hex(&key)?);
-                let claims = next.claims.get(&code).cloned().unwrap_or_default();
-                next.claims
-                    .insert_mut(code, claims.insert(PublicKey::from_hex(&key)?, until));
-            }
-            InviteRecord::Left(key) => next.left.insert_mut(PublicKey::from_hex(&key)?),
-            InviteRecord::Returned(key) => drop(next.left.remove_mut(&PublicKey::from_hex(&key)?)),
-            InviteRecord::Looks { role, color, order } => next.looks.insert_mut(role, [color, order]),
-        }
-
-        Some(Arc::new(next))
-    }
-
-    /// Returns the state without the invites and claims of a key that has asked to vanish, or `None` if the state
-    /// has nothing about the key.
-    fn without(&self, key: PublicKey) -> Option<Arc<dyn Annex>> {
-        let mut next = self.clone();
-        let own = self.codes_by_creator.get(&Some(key));
-        let mut claimed = self
-            .claims
-            .iter()
-            .filter(|(_, keys)| keys.contains_key(&key))
-            .peekable();
-        if !next.left.remove_mut(&key) && own.is_none() && claimed.peek().is_none() {
-            return None;
-        }
-
-        for (code, keys) in claimed {
-            next.claims.insert_mut(code.clone(), keys.remove(&key));
-        }
-        for code in own.into_iter().flatten() {
-            next.remove(code);
-        }
-
-        next.codes_by_creator.remove_mut(&Some(key));
-        Some(Arc::new(next))
-    }
-}
-
 /// A view of the invites in one snapshot of the settings.
 #[derive(Clone, Copy)]
 pub(crate) struct Invites<'s> {
@@ -233,7 +102,7 @@ impl<'s> Invites<'s> {
 
     /// The invites that an operator may see and delete. An admin gets all invites, and other operators get
     /// their own.
-    pub(crate) fn of(self, by: Operator) -> impl Iterator<Item = &'s Invite> {
+    pub(crate) fn visible_to(self, by: Operator) -> impl Iterator<Item = &'s Invite> {
         let all = self
             .settings
             .is_admin(by)
@@ -247,13 +116,14 @@ impl<'s> Invites<'s> {
         codes.into_iter().flatten().filter_map(move |code| self.get(code))
     }
 
-    pub(crate) fn check(self, invite: &Invite) -> Result<(), String> {
+    /// Checks that an invite may be created. The error says why not.
+    pub(crate) fn check_new(self, invite: &Invite) -> Result<(), String> {
         self.check_inviter(invite)?;
 
         let code = &invite.code;
-        if !(1..=CODE_BYTES).contains(&code.len()) || code.trim() != code || has_secret_key(code) {
+        if !(1..=CODE_BYTES_MAX).contains(&code.len()) || code.trim() != code || has_secret_key(code) {
             return Err(format!(
-                "a code must have 1 to {CODE_BYTES} bytes, no space at its ends, and no secret key"
+                "a code must have 1 to {CODE_BYTES_MAX} bytes, no space at its ends, and no secret key"
             ));
         }
         if self.get(code).is_some() {
@@ -288,8 +158,9 @@ impl<'s> Invites<'s> {
         }
     }
 
-    /// Like `Invite::lapse`, but also checks that the relay takes invites, and that the creator may still invite.
-    pub(crate) fn lapse_of(self, invite: &Invite, now: i64) -> Option<&'static str> {
+    /// Says why nobody can use an invite now: the relay takes no invites, the invite is used up or has expired, or its
+    /// creator has lost the right to make it.
+    pub(crate) fn why_unusable(self, invite: &Invite, now: i64) -> Option<&'static str> {
         if !self.settings.rules.has_members {
             return Some("needs `members.enabled = true`");
         }

@@ -35,10 +35,10 @@ pub(crate) async fn page(console: Console) -> Page {
     }
 
     // The valid invites come first.
-    let mut all: Vec<_> = Invites::new(settings).of(console.by).collect();
+    let mut all: Vec<_> = Invites::new(settings).visible_to(console.by).collect();
     all.sort_by_key(|invite| {
         (
-            Invites::new(settings).lapse_of(invite, console.now).is_some(),
+            Invites::new(settings).why_unusable(invite, console.now).is_some(),
             Reverse(invite.expires),
         )
     });
@@ -94,7 +94,7 @@ fn link(console: &Console, invite: &Invite) -> Markup {
 
 /// One invite in the list: its uses and limits, and its link or the reason why it is not valid.
 fn item(console: &Console, people: &People, invite: &Invite) -> Markup {
-    let lapse = Invites::new(&console.settings).lapse_of(invite, console.now);
+    let lapse = Invites::new(&console.settings).why_unusable(invite, console.now);
     html! {
         div.row {
             span {
@@ -143,7 +143,7 @@ pub(crate) async fn change(console: Console, form: Bytes) -> Page {
     node.read_changes().await?;
     let exists = |code: &str| {
         Invites::new(&node.settings())
-            .of(console.by)
+            .visible_to(console.by)
             .any(|invite| invite.code == code)
     };
 

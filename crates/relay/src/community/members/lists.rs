@@ -87,12 +87,13 @@ pub(crate) fn lists(settings: &Settings) -> Vec<List> {
 /// Returns the list that describes a role. The role's `text` has the form `label: description`, or is only one of
 /// the two.
 fn role_list(settings: &Settings, id: &str, text: &str) -> List {
-    // `looks` are the role's colour and sort order. If the role has them, a text without `: ` is its label.
-    // Otherwise that text is its description, and the id is the label.
-    let looks = InviteState::of(settings).looks.get(id);
-    let unlabelled = if looks.is_some() { (text, "") } else { (id, text) };
+    // If the role has a style, a text without `: ` is its label. Otherwise that text is its description, and the id is
+    // the label.
+    let style = InviteState::of(settings).role_styles.get(id);
+    let unlabelled = if style.is_some() { (text, "") } else { (id, text) };
     let (label, description) = text.split_once(": ").unwrap_or(unlabelled);
-    let [color, order] = looks.map_or([None; 2], |looks| looks.each_ref().map(Option::as_deref));
+    let color = style.and_then(|style| style.color.as_deref());
+    let order = style.and_then(|style| style.order.as_deref());
 
     let fields = [
         ("label", Some(label)),

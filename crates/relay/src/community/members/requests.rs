@@ -78,7 +78,7 @@ pub(super) async fn invite_for(
                 .collect();
             // `check` enforces the limit on a creator's invites. Replacing lapsed invites does not raise their number.
             if entries.is_empty() {
-                Invites::new(settings).check(&invite)?;
+                Invites::new(settings).check_new(&invite)?;
             }
             entries.push(InviteRecord::Invite(invite.clone()));
             Ok(entries.into_iter().map(Record::from).collect())

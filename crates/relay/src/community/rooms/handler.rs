@@ -76,7 +76,7 @@ pub(super) async fn handle_own(
     event: Event,
 ) -> Result<Handled, HandlerError> {
     let batch = RoomBatch {
-        is_own: true,
+        is_for_operator: true,
         ..RoomBatch::begin(node, turn).await?
     };
     let incoming = Incoming {
@@ -98,7 +98,7 @@ struct RoomBatch<'n> {
     draft: RoomDraft<'n>,
     is_disk_full: bool,
     /// True if the relay has signed the events for an operator. They then have an admin's rights.
-    is_own: bool,
+    is_for_operator: bool,
     /// The events to insert, including the relay's records and notices.
     accepted: Vec<Arc<Event>>,
     /// The ids that this batch's accepted deletion requests name, each with the request's author. An event is withdrawn
@@ -123,7 +123,7 @@ impl<'n> RoomBatch<'n> {
             node,
             settings: node.snapshot(),
             is_disk_full: node.was_full(),
-            is_own: false,
+            is_for_operator: false,
             accepted: Vec::new(),
             withdrawn: HashSet::new(),
             query_cache: HashMap::new(),
@@ -145,27 +145,27 @@ impl<'n> RoomBatch<'n> {
         let outcomes = turn.insert_verified(self.accepted.clone()).await?;
         let mut handled = Vec::with_capacity(events.len());
         for (index, decision) in decisions.into_iter().enumerate() {
-            handled.push(match decision {
-                // The store has refused an event whose record is already written, for example because its author
-                // has deleted it. The error rolls the turn back, and the relay handles the other events again.
-                Ok(QueuedEvent {
-                    position,
-                    changes_room: true,
-                }) if outcomes[position] != Outcome::Stored => {
-                    return Err(Box::new(Refused {
-                        index,
-                        outcome: outcomes[position].clone(),
-                    }));
+            let queued = match decision {
+                Ok(queued) => queued,
+                Err(reason) => {
+                    handled.push(Handled::Refused(reason.into()));
+                    continue;
                 }
-                // A request to join that changes nothing is stored for the moderators, but NIP-29 demands a
-                // refusal.
-                Ok(QueuedEvent {
-                    changes_room: false, ..
-                }) if events[index].event.kind() == JOIN_ROOM => {
-                    Handled::Refused(RoomRequest::pending(&events[index].event).into())
-                }
-                Ok(QueuedEvent { position, .. }) => Handled::Inserted(outcomes[position].clone()),
-                Err(reason) => Handled::Refused(reason.into()),
+            };
+            let event = &events[index].event;
+            let outcome = outcomes[queued.position].clone();
+
+            // The store has refused an event whose record is already written, for example because its author has
+            // deleted it. The error rolls the turn back, and the relay handles the other events again.
+            if queued.changes_room && outcome != Outcome::Stored {
+                return Err(Box::new(Refused { index, outcome }));
+            }
+            // A request to join that changes nothing is stored for the moderators, but NIP-29 demands a refusal.
+            let awaits_moderator = !queued.changes_room && event.kind() == JOIN_ROOM;
+            handled.push(if awaits_moderator {
+                Handled::Refused(RoomRequest::pending(event).into())
+            } else {
+                Handled::Inserted(outcome)
             });
         }
 
@@ -201,6 +201,7 @@ impl<'n> RoomBatch<'n> {
         }
     }
 
+    /// Returns the edits that an event makes, or the reason for refusing it. The outer error fails the whole turn.
     async fn decide(
         &mut self,
         turn: &mut Turn<'_>,
@@ -221,22 +222,23 @@ impl<'n> RoomBatch<'n> {
         let request = RoomRequest {
             event,
             rooms: &|id| self.draft.get(id),
-            is_relay_admin: self.is_own || self.settings.is_admin(Operator::Key(event.pubkey())),
+            is_relay_admin: self.is_for_operator || self.settings.is_admin(Operator::Key(event.pubkey())),
             keeps_private: rules.keeps_rooms_private,
             max_age_secs: rules.room_max_age_secs,
             evidence: &evidence,
             now: self.draft.now,
         };
-        let decision = if rules.has_rooms || self.is_own {
+        let decision = if rules.has_rooms || self.is_for_operator {
             request.decide()
         } else {
             Err(PrefixedReason::blocked(RoomRequest::SWITCHED_OFF))
         };
 
         Ok(match (decision, room_of(event)) {
-            (Ok(edits), Some(id)) if event.kind() == CREATE_ROOM => {
-                self.check_creation(turn, event, id).await?.map_or(Ok(edits), Err)
-            }
+            (Ok(edits), Some(id)) if event.kind() == CREATE_ROOM => self
+                .creation_refusal(turn, event, id)
+                .await?
+                .map_or(Ok(edits), Err),
             // A withdrawal that covers a stored event passes even if the room's rules refuse it, because authors can
             // always delete their events (RELAY-36). It makes no edits.
             (Err(_), _) if is_withdrawal(event.kind()) && withdraws_stored(self.node, event).await? => {
@@ -282,7 +284,7 @@ impl<'n> RoomBatch<'n> {
     }
 
     /// Returns the reason why a room cannot be created, if there is one.
-    async fn check_creation(
+    async fn creation_refusal(
         &self,
         turn: &mut Turn<'_>,
         event: &Event,

@@ -212,37 +212,49 @@ impl RoomRequest<'_> {
         }
     }
 
+    /// Returns the rank that the event's author needs.
+    fn required_rank(&self, room: &Room) -> Rank {
+        let event = self.event;
+        let kind = event.kind();
+        let tags_member = || {
+            let mut keys = values(event, "p").filter_map(PublicKey::from_hex);
+            keys.any(|key| room.rank(&key) > Rank::Stranger)
+        };
+        match kind {
+            PUT_USER | REMOVE_USER | DELETE_EVENT | CREATE_INVITE => Rank::Moderator,
+            EDIT_METADATA | DELETE_ROOM | SET_PINS => Rank::Admin,
+            // Without an `h` tag, a zap receipt or report has inherited the room from the event that it names. Anybody
+            // who knows that event's id may send one.
+            ZAP_RECEIPT | REPORT if values(event, "h").next().is_none() => Rank::Stranger,
+            // A member's wallet signs the receipt, and wallets are not members.
+            ZAP_RECEIPT if tags_member() => Rank::Stranger,
+            // Requests to join or leave need no rank, and neither does a message to an unrestricted room. `decide_in`
+            // refuses unknown kinds of `ROOM_CONTROL`.
+            _ if ROOM_CONTROL.contains(&kind) || !room.is(Flag::Restricted) => Rank::Stranger,
+            _ => Rank::Member,
+        }
+    }
+
+    fn check_rank(&self, room: &Room) -> Result<(), PrefixedReason> {
+        let required = self.required_rank(room);
+        if self.author_rank(room) >= required {
+            return Ok(());
+        }
+        let who_may = match required {
+            Rank::Admin => "admins may do this",
+            Rank::Moderator => "admins and moderators may do this",
+            Rank::Member | Rank::Stranger => "members may write",
+        };
+        Err(PrefixedReason::restricted(format!(
+            "in this group, only {who_may}"
+        )))
+    }
+
     /// Decides about an event for a room that exists and is intact.
     fn decide_in(&self, id: &str, room: &Room) -> Result<Edits, PrefixedReason> {
         let event = self.event;
         let kind = event.kind();
-        let (needed, who_may) = match kind {
-            PUT_USER | REMOVE_USER | DELETE_EVENT | CREATE_INVITE => {
-                (Rank::Moderator, "admins and moderators may do this")
-            }
-            EDIT_METADATA | DELETE_ROOM | SET_PINS => (Rank::Admin, "admins may do this"),
-            // Without an `h` tag, a zap receipt or report has inherited the room from the event that it names. Anybody
-            // who knows that event's id may send one.
-            ZAP_RECEIPT | REPORT if values(event, "h").next().is_none() => (Rank::Stranger, ""),
-            // A member's wallet signs the receipt, and wallets are not members.
-            ZAP_RECEIPT
-                if values(event, "p")
-                    .filter_map(PublicKey::from_hex)
-                    .any(|key| room.rank(&key) > Rank::Stranger) =>
-            {
-                (Rank::Stranger, "")
-            }
-            // Requests to join or leave need no rank, and neither does a message to an unrestricted room. Unknown kinds
-            // of `ROOM_CONTROL` are refused below.
-            _ if ROOM_CONTROL.contains(&kind) || !room.is(Flag::Restricted) => (Rank::Stranger, ""),
-            _ => (Rank::Member, "members may write"),
-        };
-
-        if self.author_rank(room) < needed {
-            return Err(PrefixedReason::restricted(format!(
-                "in this group, only {who_may}"
-            )));
-        }
+        self.check_rank(room)?;
         if room.deleted_events.contains(&event.id()) {
             return Err(PrefixedReason::blocked("a moderator has deleted this event"));
         }

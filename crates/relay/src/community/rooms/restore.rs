@@ -1,7 +1,8 @@
 //! Carries the later changes of rooms over into a restored store (RELAY-104, 163).
 //!
-//! Throughout this file, `room` is a room's state in [`Restore::node`], and `later` is its state in
-//! [`Restore::previous`].
+//! A restore compares two states of each room. `room` is the older one, from the backup ([`Restore::node`]). `later` is
+//! the one in the store that the backup replaces ([`Restore::previous`]). Of two entries about the same key, the one
+//! with the greater `last_notice_at` is newer.
 //!
 //! - Restrictions always carry over into a restored store: removals, lost roles, flags such as `private`, and
 //!   deletions. A restore must not let anybody read what they have lost the right to.
@@ -9,13 +10,16 @@
 //! - A room that the backup lacks is created again without its messages, so that nobody else can take its id.
 //!
 //! A restore and a merge both begin with [`carry_grants`], and a restore then calls [`carry_over`]. Each compares the
-//! two states, and commits the differences as [`Edit`]s.
+//! two states, and commits the differences as [`Edit`]s. The functions that build those edits also count them in the
+//! restore's report.
+
+mod restrictions;
 
 use esker_nostr::{EventFields as _, PublicKey};
 
+use self::restrictions::restriction_edits;
 use super::{Edit, Edits, Flag, Room, RoomDraft, Rooms, Standing, deletion, room::Participant};
 use crate::{
-    community::lists::tag,
     node::{Node, Restore, insert_own},
     services::ServiceError,
 };
@@ -41,10 +45,7 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ServiceError> {
         let changes = match node.part::<Rooms>().get(&id) {
             Some(room) if room.is_purged() => continue,
             Some(room) => {
-                if room.undoable_since().is_some()
-                    && !later.about.is_deleted
-                    && later.about.undeletions > room.about.undeletions
-                {
+                if is_undeleted_later(&room, &later) {
                     undeleted.push(id.clone());
                 }
                 restriction_edits(restore, &room, &later)
@@ -202,109 +203,14 @@ fn creation_edits(restore: &Restore, later: &Room) -> Vec<Edit> {
     edits
 }
 
+/// Returns `true` if `room` has a deletion that `later` has undone.
+fn is_undeleted_later(room: &Room, later: &Room) -> bool {
+    room.undoable_since().is_some()
+        && !later.about.is_deleted
+        && later.about.undeletions > room.about.undeletions
+}
+
 /// Returns `true` if `later` has a deletion that `room` has not undone.
 pub(super) fn is_deleted_later(room: &Room, later: &Room) -> bool {
     later.about.is_deleted && later.about.undeletions >= room.about.undeletions
-}
-
-/// The edits that give a room the flags and the deletion of its later state.
-fn restricted_description(restore: &Restore, room: &Room, later: &Room) -> Vec<Edit> {
-    let previous = restore.previous.part::<Rooms>();
-    // True for a room that both stores have, and whose deletion in the previous store still applies.
-    let is_gone = |id: &str| {
-        let states = restore.node.part::<Rooms>().get(id).zip(previous.get(id));
-        states.is_some_and(|(room, later)| is_deleted_later(&room, &later))
-    };
-
-    // Every flag is a restriction. The report counts the room once.
-    let flags: Vec<_> = later
-        .flags()
-        .filter(|flag| room.flags().all(|own| own != *flag))
-        .map(|flag| tag([flag]))
-        .collect();
-    restore.count_kept(
-        "rooms made private, restricted, hidden or closed",
-        flags.len().min(1),
-    );
-
-    // A deleted room gets the flags too, because its deletion may be undone.
-    let mut about = room.before_deletion.as_deref().unwrap_or(&room.about).clone();
-    about.metadata.extend(flags.iter().cloned());
-    about.undeletions = about.undeletions.max(later.about.undeletions);
-
-    // A room must not name a subgroup that is hidden or deleted, or a parent that is deleted.
-    let is_concealed = |id: &mut String| {
-        is_gone(id.as_str()) || previous.get(id).is_some_and(|child| child.is(Flag::Hidden))
-    };
-    let mut concealed: Vec<_> = about.children.extract_if(.., is_concealed).collect();
-    let lost_parent = about.parent.take_if(|parent| is_gone(parent.as_str()));
-
-    let differs = !flags.is_empty()
-        || !concealed.is_empty()
-        || lost_parent.is_some()
-        || about.undeletions != room.about.undeletions;
-
-    // The subgroups that `later` has as hidden ones stay attached, in the list that the metadata does not reveal.
-    concealed.retain(|id| later.about.hidden_children.contains(id));
-    about.hidden_children.extend(concealed);
-
-    // The first edit sets the description of the living room. If the room is to be deleted, a second edit deletes
-    // it, and an undo then returns to the first.
-    let mut edits = Vec::from_iter(differs.then_some(Edit::About(about)));
-    if is_deleted_later(room, later) {
-        restore.count_kept("deleted rooms", usize::from(!room.about.is_deleted));
-        edits.push(Edit::About(later.about.clone()));
-    } else if room.about.is_deleted && differs {
-        // The room is already deleted, and the first edit would bring it back. So delete it again.
-        let mut deleted = room.about.clone();
-        deleted.metadata.extend(flags);
-        edits.push(Edit::About(deleted));
-    }
-    edits
-}
-
-/// Returns the edits after which a room permits no more than its later state.
-fn restriction_edits(restore: &Restore, room: &Room, later: &Room) -> Vec<Edit> {
-    let mut edits = restricted_description(restore, room, later);
-
-    for (key, person) in &later.people {
-        // A new removal is a restriction even if the key has no rank to lose, because only a moderator can let a
-        // removed key back in.
-        let restored = room.people.get(key);
-        let is_removed = person.standing == Standing::Removed
-            && restored.is_none_or(|restored| restored.standing != Standing::Removed);
-        if restored.is_some_and(|restored| restored.last_notice_at > person.last_notice_at) {
-            continue;
-        }
-
-        if is_removed || person.rank() < room.rank(key) {
-            restore.count_kept("withdrawn memberships and roles in rooms", 1);
-            edits.push(Edit::Person(key.to_string(), person.clone()));
-        } else if person.rank() > room.rank(key) {
-            restore.count_lost("new members and roles in rooms", 1);
-        } else if !room.has_removed(key)
-            && restored.is_none_or(|restored| restored.last_notice_at < person.last_notice_at)
-            && !restore.has_vanished(key, person.last_notice_at)
-        {
-            // The rank is the same, but the later entry is newer: the key has gained and lost a rank since the backup.
-            // Copy the entry for its date. Otherwise, merging a backup from in between would grant that rank again.
-            edits.push(Edit::Person(key.to_string(), person.clone()));
-        }
-    }
-
-    let deleted_events: Vec<_> = later
-        .deleted_events
-        .iter()
-        .filter(|id| !room.deleted_events.contains(id))
-        .collect();
-    edits.extend(deleted_events.iter().map(|id| Edit::Erase(id.to_string())));
-
-    // Undoing a room's deletion erases the event that deleted it, which does not count as a moderator's
-    // deletion.
-    let undeletions = later.about.undeletions.saturating_sub(room.about.undeletions);
-    restore.count_kept(
-        "deletions by the moderators of rooms",
-        deleted_events.len().saturating_sub(undeletions as usize),
-    );
-    edits
 }

@@ -1,4 +1,10 @@
-//! The state of one room, who sees which of its events, and the lists that the relay signs for it.
+//! The state of one room: its [`Description`], its present and former members, its invites and its blocked events.
+//!
+//! A [`Room`] begins empty, and changes only through the [`Edit`]s of the stored records. Its [`Lifecycle`] says whether
+//! it is deleted. `reading.rs` decides who sees which of its events, and `lists.rs` builds the lists that describe it.
+
+mod lists;
+mod reading;
 
 use std::{cmp::Reverse, sync::Arc};
 
@@ -6,14 +12,7 @@ use esker_nostr::{EventFields, EventId, PublicKey};
 use rpds::{HashTrieSetSync, RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    community::lists::{List, Tags, tag},
-    kinds::{
-        CREATE_INVITE, DELETE_EVENT, DELETE_ROOM, JOIN_ROOM, LEAVE_ROOM, PUT_USER, REMOVE_USER, REPORT,
-        ROOM_ADMINS, ROOM_CONTROL, ROOM_LISTS, ROOM_MEMBERS, ROOM_METADATA, ROOM_PINS, ROOM_ROLES,
-        ZAP_RECEIPT,
-    },
-};
+use crate::community::lists::Tags;
 
 pub(super) const ADMIN: &str = "admin";
 pub(super) const MODERATOR: &str = "moderator";
@@ -45,6 +44,19 @@ impl Flag {
     pub(crate) const NAMES: [&str; 4] = ["private", "restricted", "hidden", "closed"];
 }
 
+/// Whether a room is deleted. A deletion leads from `Live` to `Deleted`, an undo leads back, and a purge leads on to
+/// `Purged`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Lifecycle {
+    Live,
+    /// The room keeps its events, hidden, and can be brought back.
+    Deleted {
+        at: i64,
+    },
+    /// The deletion is final.
+    Purged,
+}
+
 /// Everything about a room except its people and events.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -58,14 +70,15 @@ pub(crate) struct Description {
     pub(super) hidden_children: Vec<String>,
     /// The tags that name its pinned events.
     pub(super) pins: Tags,
+    /// With `deleted_at`, this is the stored form of the room's [`Lifecycle`].
     pub(crate) is_deleted: bool,
-    /// The time of its deletion, until it is purged.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) deleted_at: Option<i64>,
     /// The number of its deletions that were undone. When a backup is restored, the numbers in the two stores show
     /// whether a deletion still counts.
     pub(super) undeletions: u32,
-    /// True if an operator has deleted or purged it. Other deleted rooms still count towards `rooms.max`.
+    /// True if an operator has deleted or purged it. A room that only its own admin has deleted still counts towards
+    /// `rooms.max`.
     #[serde(rename = "has_freed_place", skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_exempt_from_limit: bool,
     /// The key of the relay from which it has moved here.
@@ -77,6 +90,14 @@ pub(crate) struct Description {
 }
 
 impl Description {
+    fn lifecycle(&self) -> Lifecycle {
+        match self.deleted_at {
+            Some(at) => Lifecycle::Deleted { at },
+            None if self.is_deleted => Lifecycle::Purged,
+            None => Lifecycle::Live,
+        }
+    }
+
     pub(super) fn forget_child(&mut self, id: &str) {
         self.children.retain(|child| child != id);
         self.hidden_children.retain(|child| child != id);
@@ -106,7 +127,7 @@ pub(crate) struct Participant {
     pub(crate) ended: Option<EndedMembership>,
 }
 
-/// What an undo needs to give a room back.
+/// What a key had in a room when its membership of the relay ended. If an operator undoes that, the key gets it back.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct EndedMembership {
     /// The time of the change that has ended the membership.
@@ -164,27 +185,11 @@ impl Room {
     /// Applies an edit. An edit with a malformed key or id is ignored.
     pub(crate) fn apply(&mut self, edit: Edit) {
         match edit {
-            Edit::About(about) => {
-                self.flags = Flag::NAMES.map(|name| about.metadata.iter().any(|tag| tag[0] == name));
-
-                // Keep the former description from the deletion until the room is brought back or purged.
-                let before = std::mem::replace(&mut self.about, about);
-                if self.about.deleted_at.is_none() {
-                    self.before_deletion = None;
-                } else if !before.is_deleted {
-                    self.before_deletion = Some(Arc::new(before));
-                }
-            }
+            Edit::About(about) => self.set_description(about),
             Edit::Person(key, person) => {
-                let Some(key) = PublicKey::from_hex(&key) else {
-                    return;
-                };
-
-                self.ranked.remove_mut(&(Reverse(self.rank(&key)), key));
-                if person.standing == Standing::Member {
-                    self.ranked.insert_mut((Reverse(person.rank()), key));
+                if let Some(key) = PublicKey::from_hex(&key) {
+                    self.set_participant(key, person);
                 }
-                self.people.insert_mut(key, person);
             }
             Edit::Invite(id, code) => {
                 if let Some(id) = EventId::from_hex(&id) {
@@ -200,19 +205,42 @@ impl Room {
         }
     }
 
+    fn set_description(&mut self, about: Description) {
+        self.flags = Flag::NAMES.map(|name| about.metadata.iter().any(|tag| tag[0] == name));
+
+        let before = std::mem::replace(&mut self.about, about);
+        match (before.lifecycle(), self.about.lifecycle()) {
+            (Lifecycle::Live, Lifecycle::Deleted { .. }) => self.before_deletion = Some(Arc::new(before)),
+            (_, Lifecycle::Deleted { .. }) => {}
+            (_, Lifecycle::Live | Lifecycle::Purged) => self.before_deletion = None,
+        }
+    }
+
+    fn set_participant(&mut self, key: PublicKey, person: Participant) {
+        self.ranked.remove_mut(&(Reverse(self.rank(&key)), key));
+        if person.standing == Standing::Member {
+            self.ranked.insert_mut((Reverse(person.rank()), key));
+        }
+        self.people.insert_mut(key, person);
+    }
+
     /// The time of its deletion, if that can be undone.
     pub(crate) fn undoable_since(&self) -> Option<i64> {
-        self.about.deleted_at.filter(|_| !self.is_damaged)
+        match self.about.lifecycle() {
+            Lifecycle::Deleted { at } if !self.is_damaged => Some(at),
+            _ => None,
+        }
     }
 
-    /// True if its deletion is final. Until then, a deleted room keeps its events, hidden, and can be brought back.
     pub(super) fn is_purged(&self) -> bool {
-        self.about.is_deleted && self.about.deleted_at.is_none()
+        self.about.lifecycle() == Lifecycle::Purged
     }
 
-    /// True for a deleted room that can be brought back, or that still counts towards `rooms.max`.
+    /// True for a deleted room about which an operator can still decide: to bring it back, or to free its place under
+    /// `rooms.max`.
     pub(crate) fn awaits_operator(&self) -> bool {
-        self.undoable_since().is_some() || self.about.is_deleted && !self.about.is_exempt_from_limit
+        let occupies_place = self.about.is_deleted && !self.about.is_exempt_from_limit;
+        self.undoable_since().is_some() || occupies_place
     }
 
     pub(crate) fn is(&self, flag: Flag) -> bool {
@@ -256,133 +284,8 @@ impl Room {
             .is_some_and(|person| person.standing == Standing::Removed)
     }
 
-    /// True if the author of an ordinary event had the right to send it to the room at the event's date, as far as the
-    /// present state shows.
-    pub(crate) fn would_have_accepted(&self, event: &impl EventFields) -> bool {
-        let standing = self
-            .people
-            .get(&event.pubkey())
-            .map(|person| (person.standing, person.last_notice_at));
-        match standing {
-            _ if matches!(event.kind(), ZAP_RECEIPT | REPORT) => true,
-            // A member's events always count, and a former member's count up to the end of the membership.
-            Some((standing, last_notice_at))
-                if standing == Standing::Member || event.created_at() <= last_notice_at =>
-            {
-                true
-            }
-            Some((Standing::Removed, _)) => false,
-            // The author has left or has never joined, which is enough unless only members may write.
-            _ => !self.is(Flag::Restricted),
-        }
-    }
-
     pub(crate) fn admins(&self) -> impl Iterator<Item = &PublicKey> {
         let admins = self.ranked.iter().take_while(|(rank, _)| rank.0 == Rank::Admin);
         admins.map(|(_, key)| key)
-    }
-
-    /// The rank that a reader needs to see an event of the room, or `None` if nobody sees it (RELAY-58). `keys` are the
-    /// keys with which the reader has authenticated.
-    ///
-    /// `Rank::Stranger` means that this reader needs no rank.
-    pub(crate) fn rank_to_read(&self, event: &impl EventFields, keys: &[PublicKey]) -> Option<Rank> {
-        let kind = event.kind();
-        // Nobody sees the events of a damaged room, those of a deleted room except the deletion itself, or an event
-        // that a moderator has deleted.
-        if self.is_damaged
-            || self.about.is_deleted && kind != DELETE_ROOM
-            || !self.deleted_events.is_empty() && self.deleted_events.contains(&event.id())
-        {
-            return None;
-        }
-
-        let is_own = |key: Option<PublicKey>| key.is_some_and(|key| keys.contains(&key));
-        let is_about_reader = match kind {
-            PUT_USER | REMOVE_USER => {
-                event.any_tag(&mut |name, key| name == 'p' && is_own(PublicKey::from_hex(key)))
-            }
-            CREATE_INVITE | JOIN_ROOM | LEAVE_ROOM | REPORT => is_own(Some(event.pubkey())),
-            _ => false,
-        };
-
-        // A hidden room shows its lists only to members. The events that change the room would reveal as much, so they
-        // count as describing it too, except for the deletion of an event.
-        let reveals_room = ROOM_CONTROL.contains(&kind) && kind != DELETE_EVENT || ROOM_LISTS.contains(&kind);
-
-        Some(match kind {
-            // Readers always see their own requests, invites and reports, and the changes of their own membership.
-            _ if is_about_reader => Rank::Stranger,
-            REPORT => Rank::Moderator,
-            // Whoever sees a code could use it.
-            CREATE_INVITE | JOIN_ROOM if event.any_long_tag(&mut |name, _| name == "code") => Rank::Moderator,
-            // A request to join that still waits for a moderator.
-            JOIN_ROOM if self.is(Flag::Closed) && self.rank(&event.pubkey()) == Rank::Stranger => {
-                Rank::Moderator
-            }
-            _ if reveals_room && self.is(Flag::Hidden) => Rank::Member,
-            // Even a private room shows its metadata, unless it is hidden.
-            ROOM_METADATA => Rank::Stranger,
-            _ => self.rank_to_read_messages(),
-        })
-    }
-
-    pub(super) fn rank_to_read_messages(&self) -> Rank {
-        if self.is(Flag::Private) {
-            Rank::Member
-        } else {
-            Rank::Stranger
-        }
-    }
-
-    /// The lists that the relay signs for the room.
-    pub(crate) fn lists(&self, id: &str) -> Vec<List> {
-        let Description {
-            metadata,
-            parent,
-            children,
-            pins,
-            is_deleted,
-            ..
-        } = &self.about;
-        if *is_deleted {
-            return Vec::new();
-        }
-
-        let parent = parent.iter().map(|parent| tag(["parent", parent]));
-        let children = children.iter().map(|child| tag(["child", child]));
-
-        // The members are sorted by rank, so a list that is cut short keeps those with rights.
-        let members = &self.ranked;
-        // nostr-tools refuses a list in which a key has a second role.
-        let admins = members.iter().map_while(|(rank, key)| match rank.0 {
-            Rank::Admin => Some(tag(["p", &key.to_string(), ADMIN])),
-            Rank::Moderator => Some(tag(["p", &key.to_string(), MODERATOR])),
-            Rank::Member | Rank::Stranger => None,
-        });
-        let roles = [
-            tag(["role", ADMIN, "Can do everything"]),
-            tag([
-                "role",
-                MODERATOR,
-                "Invites, adds and removes members without a role, and deletes their events",
-            ]),
-        ];
-
-        vec![
-            List::new(
-                ROOM_METADATA,
-                id,
-                metadata.iter().cloned().chain(parent).chain(children),
-            ),
-            List::new(ROOM_ADMINS, id, admins),
-            List::new(
-                ROOM_MEMBERS,
-                id,
-                members.iter().map(|(_, key)| tag(["p", &key.to_string()])),
-            ),
-            List::new(ROOM_ROLES, id, roles),
-            List::new(ROOM_PINS, id, pins.iter().cloned()),
-        ]
     }
 }

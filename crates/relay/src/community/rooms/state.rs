@@ -3,9 +3,8 @@
 //! A record has its number in the tag `n`, and its edits as the content. It is stored right before the event that
 //! causes it. So the rooms change at the same offset on every node, and a copy of the store has them too.
 //!
-//! [`Rooms::observe`] is called for each commit, and applies its records. [`Rooms::read`] fetches the records that the
-//! observer has missed. `loading.rs` rebuilds the state from all records at the start, after a gap in the numbers, and
-//! after a fail-over, which may have lost the last records.
+//! [`RoomsState`] is the result of the records so far, with indexes over the rooms. [`Rooms`] holds it behind a lock, and
+//! answers questions about it. `following.rs` keeps it up to date.
 //!
 //! A record that is damaged or missing is *lost*. The rooms that it may have changed are [damaged](Room::is_damaged)
 //! until a repair writes a record that rebuilds them.
@@ -16,6 +15,8 @@
 //! - A node that has heard of a record that it has not applied is *behind*. Until it has caught up,
 //!   [`Rooms::ask`] denies everything, so an outdated state never lets anybody read.
 
+mod following;
+
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::{
@@ -24,20 +25,13 @@ use std::{
     },
 };
 
-use esker_events_api::{Change, Error, audience};
-use esker_nostr::{Event, EventFields, EventId, Filter, Keys, PublicKey};
+use esker_events_api::{Error, audience};
+use esker_nostr::{Event, EventFields, EventId, Keys, PublicKey};
 use parking_lot::RwLock;
 use tokio::sync::{Mutex, watch};
 
-use super::{Edit, Edits, Flag, Room, Standing, held::HeldAuthors, loading, reserved::ReservedEvents};
+use super::{Edit, Edits, Flag, Room, Standing, held::HeldAuthors, reserved::ReservedEvents};
 use crate::{kinds::ROOM_RECORD, node::Node, settings::Settings, tags::values};
-
-/// The number of records that the first query of `Rooms::read` asks for, and each further one.
-const FIRST_WINDOW: u64 = 4;
-const NEXT_WINDOW: u64 = 256;
-/// The most times that one `Rooms::read` loads all records. In a damaged file, two queries may never agree.
-const MAX_LOADS: u32 = 4;
-const TOO_MANY_LOADS: &str = "the records of the rooms differ from one query to the next; run `esker check`";
 
 /// All rooms of a relay.
 #[derive(Default)]
@@ -45,6 +39,7 @@ pub(crate) struct Rooms {
     pub(super) own_key: OnceLock<PublicKey>,
     /// The counts of stored events that name a room which does not exist.
     pub(super) orphans: super::orphans::Orphans,
+    /// The authors of held replies.
     pub(super) held_authors: HeldAuthors,
     pub(super) reserved: ReservedEvents,
     state: RwLock<RoomsState>,
@@ -52,6 +47,7 @@ pub(crate) struct Rooms {
     has_records: AtomicBool,
     /// True once each stored event of a room has its audience.
     has_assigned_audiences: AtomicBool,
+    /// The state has every record up to this offset in the change log.
     complete_up_to_offset: AtomicI64,
     /// Locked while records are read. True once all records have been loaded.
     is_loaded: Mutex<bool>,
@@ -67,8 +63,7 @@ pub(super) struct RoomsState {
     rooms_by_member: HashMap<PublicKey, BTreeSet<String>>,
     /// The number of the last record, whether or not it is intact.
     pub(super) last_number: u64,
-    /// The number and the id of the last record that was applied.
-    last_applied: Option<(u64, EventId)>,
+    last_applied: Option<AppliedRecord>,
     /// The number of the newest record that may exist. While it exceeds `last_number`, the state is behind.
     newest_heard: u64,
     /// How many records are damaged or missing.
@@ -85,6 +80,12 @@ pub(super) struct RoomsState {
     purged: Vec<String>,
     /// The number of rooms that do not count towards `rooms.max`.
     exempt_from_limit: usize,
+}
+
+#[derive(Clone, Copy)]
+struct AppliedRecord {
+    number: u64,
+    id: EventId,
 }
 
 /// The numbers of lost records, for the checks of the relay's state.
@@ -134,41 +135,51 @@ impl RoomsState {
 
     /// Applies a record's edits. Returns `false` if they cannot be parsed.
     pub(super) fn apply(&mut self, record: &Event) -> bool {
+        self.last_number = number_of(record);
         let Ok(edits) = serde_json::from_str::<Edits>(&record.content()) else {
-            self.last_number = number_of(record);
             return false;
         };
 
-        self.last_number = number_of(record);
-        self.last_applied = Some((self.last_number, record.id()));
+        self.last_applied = Some(AppliedRecord {
+            number: self.last_number,
+            id: record.id(),
+        });
         // Only the record of a repair has this tag.
         let repaired = number_in_tag(record, "lost");
         self.repaired_records = repaired.unwrap_or(self.repaired_records);
 
+        let is_repair = repaired.is_some();
         for (id, edit) in edits {
-            let room = Arc::make_mut(self.rooms.entry(id.clone()).or_default());
-            let was_purged = room.is_purged();
-            let was_exempt = room.about.is_exempt_from_limit;
-
-            if let Edit::Person(key, person) = &edit
-                && let Some(key) = PublicKey::from_hex(key)
-            {
-                let joined = self.rooms_by_member.entry(key).or_default();
-                set_included(joined, &id, person.standing == Standing::Member);
-            }
-
-            room.apply(edit);
-            set_included(&mut self.public_ids, &id, !room.is(Flag::Private));
-            self.exempt_from_limit = self.exempt_from_limit + usize::from(room.about.is_exempt_from_limit)
-                - usize::from(was_exempt);
-            // A room that the record of a repair edits is no longer damaged.
-            room.is_damaged &= repaired.is_none();
-            set_included(&mut self.undoable, &id, room.about.deleted_at.is_some());
-            if room.is_purged() && !was_purged {
-                self.purged.push(id);
-            }
+            self.edit_room(id, edit, is_repair);
         }
         true
+    }
+
+    /// Applies an edit to a room, which it creates if necessary, and updates the indexes.
+    fn edit_room(&mut self, id: String, edit: Edit, is_repair: bool) {
+        let room = Arc::make_mut(self.rooms.entry(id.clone()).or_default());
+        let was_purged = room.is_purged();
+        let was_exempt = room.about.is_exempt_from_limit;
+
+        if let Edit::Person(key, person) = &edit
+            && let Some(key) = PublicKey::from_hex(key)
+        {
+            let joined = self.rooms_by_member.entry(key).or_default();
+            set_included(joined, &id, person.standing == Standing::Member);
+        }
+
+        room.apply(edit);
+        if is_repair {
+            room.is_damaged = false;
+        }
+
+        set_included(&mut self.public_ids, &id, !room.is(Flag::Private));
+        self.exempt_from_limit =
+            self.exempt_from_limit + usize::from(room.about.is_exempt_from_limit) - usize::from(was_exempt);
+        set_included(&mut self.undoable, &id, room.about.deleted_at.is_some());
+        if room.is_purged() && !was_purged {
+            self.purged.push(id);
+        }
     }
 }
 
@@ -183,7 +194,7 @@ impl Rooms {
         self.are_in_use(settings) || self.reserved.has_any()
     }
 
-    /// True if the store may have events of rooms that not everybody sees.
+    /// Like `is_active`, but only for the events of rooms and for held replies.
     pub(super) fn are_in_use(&self, settings: &Settings) -> bool {
         self.has_records() || settings.hides_unknown_rooms() || self.held_authors.has_any()
     }
@@ -275,7 +286,7 @@ impl Rooms {
     }
 
     pub(super) fn last_record(&self) -> Option<EventId> {
-        self.state.read().last_applied.map(|(_, id)| id)
+        self.state.read().last_applied.map(|record| record.id)
     }
 
     pub(super) fn health(&self) -> RecordHealth {
@@ -303,129 +314,5 @@ impl Rooms {
     pub(crate) fn is_behind(&self) -> bool {
         let state = self.state.read();
         state.is_behind()
-    }
-
-    /// Applies the records among a commit's changes. Call this before the commit's events are sent to subscribers,
-    /// so that a removed member gets no later event.
-    pub(crate) fn observe(&self, changes: &[Change]) {
-        let has_first_held = self.held_authors.observe(changes);
-        if self.reserved.observe(changes) || has_first_held {
-            self.news.send_replace(());
-        }
-
-        if changes.is_empty() {
-            // An empty list announces a fail-over, which may have lost records.
-            let mut state = self.state.write();
-            // Pretending that another record exists marks the state as behind, until `read` has checked the store.
-            state.newest_heard = state.last_number + 1;
-            self.news.send_replace(());
-        }
-
-        for change in changes {
-            if let Change::Accepted(accepted) = change
-                && accepted.event.kind() == ROOM_RECORD
-                && self.own_key.get() == Some(&accepted.event.pubkey())
-            {
-                self.has_records.store(true, SeqCst);
-                let number = number_of(&accepted.event);
-                let mut state = self.state.write();
-                if number == state.last_number + 1 && !state.is_behind() {
-                    state.apply(&accepted.event);
-                }
-                state.newest_heard = state.newest_heard.max(number);
-                self.news.send_replace(());
-            }
-        }
-
-        if let Some(offset) = changes.iter().rev().find_map(Change::offset) {
-            self.complete_up_to_offset.fetch_max(offset, SeqCst);
-        }
-    }
-
-    /// Makes sure that the state has every record up to `offset`, which must be committed already.
-    pub(super) async fn catch_up(&self, node: &Node, offset: i64) -> Result<(), Error> {
-        if offset > self.complete_up_to_offset.load(SeqCst) || self.is_behind() {
-            self.read(node).await?;
-            self.complete_up_to_offset.fetch_max(offset, SeqCst);
-        }
-        Ok(())
-    }
-
-    /// Applies the records that any node has stored so far.
-    pub(crate) async fn read(&self, node: &Node) -> Result<(), Error> {
-        Box::pin(self.reserved.load(&*node.store)).await?;
-        let Some(own) = node.settings().own_key else {
-            return Ok(());
-        };
-        self.own_key.get_or_init(|| own);
-
-        let mut is_loaded = self.is_loaded.lock().await;
-        let mut window = FIRST_WINDOW;
-        // Each round loads all records if that is needed, and then asks for the next `window` of numbers. The loop
-        // ends when the store has no further record.
-        let mut loads = 0;
-        loop {
-            if !*is_loaded {
-                loads += 1;
-                if loads > MAX_LOADS {
-                    return Err(Error::Engine(TOO_MANY_LOADS.into()));
-                }
-
-                Box::pin(self.held_authors.load(&*node.store)).await?;
-                let loaded = loading::load(node, own).await?;
-                self.has_records.fetch_or(loaded.last_number > 0, SeqCst);
-                let mut state = self.state.write();
-                // The reloaded state counts as behind if it has fewer records than this node knew of, until the
-                // query below confirms it.
-                *state = RoomsState {
-                    newest_heard: state.newest_heard.max(state.last_number),
-                    ..loaded
-                };
-                self.news.send_replace(());
-                *is_loaded = true;
-            }
-
-            let (from, last, heard_before_query) = {
-                let state = self.state.read();
-                (state.last_number, state.last_applied, state.newest_heard)
-            };
-
-            // Ask for the next numbers, and for the last applied record, to check that the store still has that one.
-            let numbers = (from + 1..=from + window).chain(last.map(|(number, _)| number));
-            let filter = Filter::default()
-                .kinds([ROOM_RECORD])
-                .tag('n', numbers.map(|number| number.to_string()));
-            let found = node.store.query([filter].into()).await?;
-            let mut records: Vec<_> = found.iter().filter_map(loading::intact).collect();
-            records.retain(|record| record.pubkey() == own);
-            records.sort_by_key(number_of);
-
-            let mut state = self.state.write();
-            // There are three outcomes: the last applied record is gone, there are new records, or there are none. If
-            // there are none but the observer has heard of one during the query, the loop asks again.
-            if last.is_some_and(|(_, last)| records.iter().all(|record| record.id() != last)) {
-                tracing::warn!(
-                    "changes to rooms were lost, as happens in a fail-over; reading the rest again"
-                );
-                *is_loaded = false;
-            } else if records.last().is_some_and(|newest| number_of(newest) > from) {
-                self.has_records.store(true, SeqCst);
-                for record in &records {
-                    let number = number_of(record);
-                    // Skip a record that is already applied, and apply the next one. A gap or an unreadable record
-                    // clears `is_loaded`, which skips the remaining records. The next round then loads everything
-                    // again, because only that shows which rooms are affected.
-                    *is_loaded = *is_loaded
-                        && (number <= state.last_number
-                            || number == state.last_number + 1 && state.apply(record));
-                }
-                window = NEXT_WINDOW;
-                self.news.send_replace(());
-            } else if state.newest_heard == heard_before_query || !state.is_behind() {
-                // The store has no further record, and the observer has reported none since the query began.
-                state.newest_heard = state.last_number;
-                return Ok(());
-            }
-        }
     }
 }

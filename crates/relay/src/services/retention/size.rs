@@ -12,7 +12,10 @@
 use esker_events_api::{Error, EventStore, Pager, Query, Stats};
 use esker_nostr::{Canonical, EventFields, EventId, Filter, kind};
 
-use super::pruner::{Pruner, SizeCut};
+use super::{
+    pass::SizeCut,
+    pruner::{DueEvent, Pruner},
+};
 use crate::{
     kinds::{MEMBER_ADDED, MEMBER_REMOVED},
     settings::{Cause, Settings, is_lasting},
@@ -202,7 +205,7 @@ impl Pruner<'_> {
                 continue;
             }
 
-            let mut ids = Vec::new();
+            let mut due = Vec::new();
             for event in self.candidates(window, class).await? {
                 let bytes = usage.against(class);
                 if bytes <= limit {
@@ -211,8 +214,11 @@ impl Pruner<'_> {
                 // Growth explains only the bytes above the earlier limit. If that was 100 MB, the store has 105 MB and
                 // the limit is 80 MB, then 5 MB are deleted, and the next 20 MB are sudden.
                 let is_sudden = is_doubtful || bytes <= earlier_limit || was_spared(&event);
-                self.suddenly_cut += if is_sudden { event.bytes } else { 0 };
-                ids.push((event.id, is_sudden));
+                self.suddenly_cut_bytes += if is_sudden { event.bytes } else { 0 };
+                due.push(DueEvent {
+                    id: event.id,
+                    is_sudden,
+                });
                 let mut freed = Usage::default();
                 freed.add(class, event.bytes);
                 *usage = usage.less(freed);
@@ -221,7 +227,7 @@ impl Pruner<'_> {
                     self.cut = Some(SizeCut { created_at, offset });
                 }
             }
-            removed += self.remove(Cause::Size, &ids).await?;
+            removed += self.remove(Cause::Size, &due).await?;
 
             let Some(next) = from.checked_add(seconds) else {
                 break;

@@ -72,7 +72,7 @@ impl OrderClient {
 
     /// Drops the stored order, and counts its failure against the rate limits.
     fn close(&mut self, failure: OrderFailure) -> OrderOutcome {
-        let now = self.now();
+        let now = self.sync_with_clock();
         self.entry.close_order(now);
         OrderOutcome::Closed(failure)
     }
@@ -96,7 +96,7 @@ impl OrderClient {
             only_return_existing: false,
         };
 
-        let now = self.now();
+        let now = self.sync_with_clock();
         // The request is counted before it is sent, so that a crash cannot hide it. It is refunded if it
         // certainly had no effect.
         self.entry.usage.spend(&ACCOUNTS, 1, now);
@@ -119,7 +119,7 @@ impl OrderClient {
         account: &Account,
         current: Option<&Certificate>,
     ) -> Result<Order, OrderFailure> {
-        let now = self.now();
+        let now = self.sync_with_clock();
         self.entry.usage.spend(&ORDERS, 1, now);
         self.save().await?;
 
@@ -227,7 +227,7 @@ impl OrderClient {
     /// still reach the authority.
     fn signing_request(&mut self) -> Result<Vec<u8>, rcgen::Error> {
         if self.entry.order_key().is_none() {
-            let now = self.now();
+            let now = self.sync_with_clock();
             self.entry
                 .set_order_key(KeyPair::generate()?.serialize_pem(), now);
         }
