@@ -33,7 +33,7 @@ use crate::{
         retention::Pruned,
     },
     settings::{
-        Change, Effect, FixedSettings, HistoryEntry, Operator, Settings, Setup, Subject, Target, Value,
+        AppliedChange, Change, Effect, FixedSettings, Operator, Settings, Setup, Subject, Target, Value,
     },
     state::{CopyError, CopySource, StoreCopy, inherit_access},
 };
@@ -205,12 +205,12 @@ impl Administration {
     }
 
     /// Describes a change of the history, with its present status.
-    fn listed(&self, made: &HistoryEntry) -> Listed {
+    fn listed(&self, made: &AppliedChange) -> Listed {
         let stored = &self.node.settings().stored;
         Listed {
             number: made.number,
             action: made.action,
-            until: made.new_end,
+            until: made.membership_end,
             change: made.change.clone(),
             verb: made.verb(),
             by: made.by,

@@ -43,7 +43,7 @@ pub(crate) use self::{
     change::{ALL, ALLOWED, READERS, WRITERS, key_of},
     document::Kinds,
     groups::{Circle, Followed},
-    history::HistoryEntry,
+    history::AppliedChange,
     inherited::ReadLimits,
     methods::{Call, METHODS},
     network::{KeyTail, Network, Networks, OWNERS_MAX, tail},

@@ -173,7 +173,7 @@ impl Copier for RetentionState {
                 .await?
             {
                 if let Some(cut) = &mut applied.cut {
-                    cut.offset = transfer.translate(cut.offset).await?;
+                    cut.offset = transfer.translate_offset(cut.offset).await?;
                 }
                 transfer.target.save_blob(AppliedSettings::BLOB, &applied).await?;
             }

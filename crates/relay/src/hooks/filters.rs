@@ -66,7 +66,7 @@ impl FilterHistory {
             return Ok(());
         };
         for (until, _) in history.0.values_mut().flat_map(|versions| &mut versions.former) {
-            *until = transfer.translate(*until).await?;
+            *until = transfer.translate_offset(*until).await?;
         }
         Ok(transfer.target.save_blob(BLOB, &history).await?)
     }

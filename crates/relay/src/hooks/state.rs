@@ -131,7 +131,7 @@ impl Copier for HookCopier {
             for (name, offset) in positions {
                 transfer.copy_blob(&OwnReplies::blob_name(&name)).await?;
                 let position = moved.0.entry(name).or_default();
-                *position = transfer.translate(offset).await?.max(*position);
+                *position = transfer.translate_offset(offset).await?.max(*position);
             }
             Ok(transfer
                 .target

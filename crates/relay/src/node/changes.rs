@@ -227,7 +227,7 @@ impl Node {
                 .undoable(*number)
                 .map_err(ChangeError::Invalid)?;
             let made = settings.stored.history.reversed_by_undo(made);
-            if made.has_lapsed(at) {
+            if made.removed_expired_member(at) {
                 return Err(ChangeError::Invalid(format!(
                     "change {number} removed a membership whose time is over; add the member again instead"
                 )));

@@ -5,6 +5,11 @@
 //! - Banned events. A ban is in force at once, but moving its events out of the store takes time.
 //! - The events that the [`VisibilityRule`] hides. The rooms implement that rule, so the relay's core need not know
 //!   about them.
+//!
+//! Queries read through [`Visibility::store`], and live events pass [`Visibility::guard_sink`]. `sync.rs` has the guards
+//! for a sync with another relay.
+
+mod sync;
 
 use std::sync::Arc;
 
@@ -13,17 +18,12 @@ use esker_events_api::{
     BoxFuture, Error, EventStore, Guard, Guarded,
     audience::{Reach, held},
 };
-use esker_events_sync::{Exposure, HoldCriteria, HoldRule};
 use esker_live::Sink;
-use esker_nostr::{Canonical, Event, EventFields as _, Filter, PublicKey, SortedList};
+use esker_nostr::{Canonical, Event, Filter, PublicKey, SortedList};
 use tokio::sync::watch;
 
 use super::Node;
-use crate::{
-    kinds::{CREATE_ROOM, REPORT, without_records},
-    reason::PrefixedReason,
-    settings::Settings,
-};
+use crate::{kinds::REPORT, reason::PrefixedReason, settings::Settings};
 
 /// The identity of a reader. It caches no memberships of rooms, which are looked up anew for each event.
 #[derive(Clone)]
@@ -146,35 +146,6 @@ impl Node {
         }
     }
 
-    /// Returns the rule that keeps a download from another relay from making private events public on this one
-    /// (RELAY-154, 155, 194). The rule is a closure, so that it follows later changes of the settings.
-    ///
-    /// `includes_private` is the operator's explicit choice to download the other relay's private events anyway.
-    pub(crate) fn hold_rule(self: &Arc<Self>, includes_private: bool) -> HoldRule {
-        let node = Arc::clone(self);
-        Arc::new(move || HoldCriteria {
-            // Hold the replies whose parent has a kind that rooms use.
-            by_kind: node.extensions.visibility.has_private_rooms(),
-            // Hold the replies that the other relay does not serve to strangers.
-            by_source: node.extensions.visibility.has_rooms(&node.settings()),
-            exposure: (!includes_private).then(|| node.exposure()),
-            // Look for parents in the unguarded store, because the download may have only a public view.
-            whole_store: Some(Arc::clone(&node.store)),
-        })
-    }
-
-    fn exposure(self: &Arc<Self>) -> Exposure {
-        let stranger = self.visibility(SortedList::default()).for_new_events();
-        let beyond_room = Arc::new(move |event: &Event| stranger.sees(Canonical::new(event.stored())));
-        let settings = self.snapshot();
-        Exposure {
-            beyond_room: Arc::clone(&beyond_room) as _,
-            to_strangers: Arc::new(move |event: &Event| {
-                settings.limits_on(event.kind()).next().is_none() && beyond_room(event)
-            }),
-        }
-    }
-
     /// Returns the guard of a reader with these keys.
     pub(crate) fn visibility(self: &Arc<Self>, keys: SortedList<PublicKey>) -> Visibility {
         let settings = self.settings();
@@ -204,22 +175,6 @@ impl Node {
         } else {
             Arc::clone(&self.store)
         }
-    }
-
-    /// Returns the store as a stranger sees it, for a sync with another relay, and the filters adapted to it.
-    pub(crate) fn public_view(self: &Arc<Self>, filters: Vec<Filter>) -> (Arc<dyn EventStore>, Vec<Filter>) {
-        let store = Arc::clone(&self.store);
-        if !self.extensions.visibility.is_active(&self.settings()) {
-            return (store, filters);
-        }
-        let guard = self.visibility(SortedList::default()).for_new_events();
-
-        // As a side effect of `without_records`, a filter is more than a time range. A reconciliation then reads the
-        // matching events once, instead of asking the store for sums of ids in each step.
-        (
-            Arc::new(Guarded::new(store, Arc::new(OutgoingGuard(guard)))),
-            filters.into_iter().map(without_records).collect(),
-        )
     }
 }
 
@@ -292,28 +247,6 @@ impl Guard for Visibility {
 
     fn sees_public(&self) -> bool {
         self.bans.is_none() && self.rule().sees_public()
-    }
-}
-
-/// The guard for events that go to another relay. It also hides the event that creates a room (kind 9007). A relay that
-/// hosts rooms would create the room anew, without the flags that later events set.
-struct OutgoingGuard(Visibility);
-
-impl Guard for OutgoingGuard {
-    fn catch_up(&self, offset: i64) -> BoxFuture<'_, Result<(), Error>> {
-        self.0.catch_up(offset)
-    }
-
-    fn sees(&self, event: Canonical<'_>) -> bool {
-        event.kind() != CREATE_ROOM && self.0.sees(event)
-    }
-
-    fn reach(&self, filter: &Filter) -> Reach {
-        self.0.reach(filter)
-    }
-
-    fn sees_public(&self) -> bool {
-        self.0.sees_public()
     }
 }
 

@@ -7,15 +7,18 @@
 //!    read, so that no event falls between the stored ones and the live ones.
 //! 3. [`queries`] reads the stored events page by page, and [`eose`] ends them with `EOSE`.
 //!
-//! [`changes`] reads events in the order in which they were stored, and [`reconciliation`] answers the `NEG-*`
-//! messages.
+//! [`counts`] answers a `COUNT`, and [`auth`] an `AUTH`. [`changes`] reads events in the order in which they were stored,
+//! and [`reconciliation`] answers the `NEG-*` messages.
 
 mod admission;
+mod auth;
 mod changes;
+mod counts;
 mod eose;
 mod filters;
 mod queries;
 mod reconciliation;
+mod refusals;
 mod subscriptions;
 
 use std::{
@@ -26,20 +29,17 @@ use std::{
 
 use esker_events_api::{EventStore, Selection};
 use esker_live::{Charge, Frame, Outbound, Registration, Subscription};
-use esker_nostr::{
-    ClientMessage, DistinctAuthors, Event, EventFields, EventId, Filter, MessageError, PublicKey,
-    RelayMessage, SortedList, event, message::Subject,
-};
+use esker_nostr::{ClientMessage, EventFields as _, Filter, PublicKey, RelayMessage, SortedList};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore};
 
 use self::{
     eose::{AuthWait, PrivatePart},
-    queries::{Count, CountPart, PendingRead},
+    queries::PendingRead,
 };
-use super::{Relay, authentication::authenticate, fair_queue::Share, ingest::Publisher, reply};
+use super::{Relay, fair_queue::Share, ingest::Publisher, reply};
 use crate::{
-    client::{Client, KEYS_MAX},
+    client::Client,
     node::Visibility,
     reason::PrefixedReason,
     settings::{Group, Settings},
@@ -66,6 +66,7 @@ pub(crate) struct Session {
     registering: Arc<Semaphore>,
     /// The connection's share of the store's readers.
     query_share: Share,
+    /// Wakes `answer_queries` when `SessionState::reads` has grown.
     read_queued: Notify,
     /// Notified when a subscription has ended; it may be the one that is being answered.
     subscription_ended: Notify,
@@ -98,6 +99,7 @@ struct OpenSubscription {
     subscription: Arc<Subscription>,
     memory: Charge,
     registration: Registration,
+    /// True if a `CHANGES` has opened it, and false for a `REQ`.
     is_to_changes: bool,
     /// True if it only waits for the messages of a remote signer or a wallet, which needs no right to read (RELAY-175).
     is_for_signer: bool,
@@ -168,14 +170,7 @@ impl Session {
             }
             ClientMessage::Changes { id, query } => self.changes(&id, query).await,
             ClientMessage::Close(id) => self.close(&id),
-            ClientMessage::Auth(raw) => {
-                // A client that hears `auth-required:` after this `OK` would wait for a sign-in that is over (RELAY-21).
-                self.all_answered().await;
-                self.handle_auth(raw);
-                if self.client.has_key() {
-                    self.add_private_parts().await;
-                }
-            }
+            ClientMessage::Auth(raw) => self.handle_auth(raw).await,
             ClientMessage::NegOpen { id, filter, message } => self.neg_open(&id, *filter, message).await,
             ClientMessage::NegMsg { id, message } => self.neg_msg(&id, message),
             ClientMessage::NegClose(id) => self.neg_close(&id),
@@ -228,7 +223,7 @@ impl Session {
         self.relay.ingest.enqueue(incoming).await;
     }
 
-    /// The error is the reason for its `CLOSED`.
+    /// Admits a `REQ`, opens its subscription, and queues its query. The error is the reason for its `CLOSED`.
     async fn handle_req(&self, id: &str, mut filters: Vec<Filter>) -> Result<(), PrefixedReason> {
         let limits = &self.relay.limits;
         let admitted = self.admit_req(&mut filters).await?;
@@ -303,127 +298,10 @@ impl Session {
         settings.group_of(access.keys())
     }
 
-    async fn handle_count(&self, id: &str, mut filters: Vec<Filter>) -> Result<(), PrefixedReason> {
-        let admitted = self.admit(&mut filters).await?;
-
-        {
-            let mut state = self.lock();
-            let waiting = state
-                .reads
-                .iter()
-                .filter(|read| matches!(read, PendingRead::Count(_)))
-                .count();
-            if waiting >= self.relay.limits.counts {
-                let detail = format!("too many COUNT requests: {waiting} are already pending");
-                return Err(PrefixedReason::rate_limited(detail));
-            }
-
-            state.reads.push_back(PendingRead::Count(Count {
-                id: id.into(),
-                _memory: self.charge(filters::bytes(&filters)),
-                authors: match &filters[..] {
-                    [filter] => DistinctAuthors::of(filter),
-                    _ => None,
-                },
-                parts: CountPart::of(filters, self.page_limits()),
-                counted: 0,
-                admitted,
-            }));
-        }
-
-        self.relay.node.counters.counts.increment();
-        self.read_queued.notify_one();
-        Ok(())
-    }
-
     fn charge(&self, bytes: usize) -> Charge {
         let mut memory = Charge::new(self.outbound.account());
         memory.set(bytes);
         memory
-    }
-
-    /// Adds a key to those that the client has proven to hold (RELAY-08).
-    fn handle_auth(&self, raw: &[u8]) {
-        let event = match Event::parse(raw) {
-            Ok(event) => event,
-            Err(error) => {
-                let reason = PrefixedReason::invalid(error);
-                return match event::peek_id(raw) {
-                    Some(id) => self.refuse_event(id, &reason),
-                    None => self.notice(&reason),
-                };
-            }
-        };
-
-        let node = &self.relay.node;
-        let authenticated = authenticate(
-            &event,
-            &self.client,
-            &node.settings().fixed.urls,
-            node.clock.now(),
-        );
-        match authenticated.map(|key| self.client.add_key(key)) {
-            Ok(true) => self.send(&RelayMessage::Ok {
-                id: event.id(),
-                accepted: true,
-                message: "",
-            }),
-            Ok(false) => {
-                let detail = format!("a connection can authenticate at most {KEYS_MAX} keys");
-                self.refuse_event(event.id(), &PrefixedReason::rate_limited(detail));
-            }
-            Err(reason) => self.refuse_event(event.id(), &reason),
-        }
-    }
-
-    /// Refuses a message that cannot be parsed. The refusal tells the client that its id is closed, so it also ends
-    /// whatever is open under that id (RELAY-03, RELAY-11).
-    fn refuse_malformed(&self, text: &[u8], error: &MessageError) {
-        let reason = PrefixedReason::parse(&*error.reason);
-        match &error.subject {
-            Subject::None => self.notice(&reason),
-            Subject::Event(id) => self.refuse_event(*id, &reason),
-            Subject::Subscription(id) => {
-                // The id of a COUNT never names a subscription.
-                if message_type(text).as_deref() == Some("REQ") {
-                    self.close(id);
-                }
-                self.refuse(id, &reason);
-            }
-            Subject::Changes(id) => {
-                self.close(id);
-                self.refuse_changes(id, &reason);
-            }
-            Subject::Negentropy(id) => {
-                self.neg_close(id);
-                self.refuse_reconciliation(id, &reason);
-            }
-        }
-    }
-
-    fn refuse(&self, id: &str, reason: &PrefixedReason) {
-        self.note_refusal(reason);
-        self.send(&RelayMessage::Closed(id, reason.message()));
-    }
-
-    /// Counts a refusal. If it asks for a key, the challenge comes first.
-    fn note_refusal(&self, reason: &PrefixedReason) {
-        self.relay.node.counters.messages_refused.increment();
-        self.client.challenge_if_required(reason, &self.outbound);
-    }
-
-    fn refuse_event(&self, id: EventId, reason: &PrefixedReason) {
-        self.relay.node.counters.messages_refused.increment();
-        self.send(&RelayMessage::Ok {
-            id,
-            accepted: false,
-            message: reason.message(),
-        });
-    }
-
-    fn notice(&self, reason: &PrefixedReason) {
-        self.relay.node.counters.messages_refused.increment();
-        self.send(&RelayMessage::Notice(reason.message()));
     }
 
     fn send(&self, message: &RelayMessage<'_>) {
@@ -453,15 +331,6 @@ impl SessionState {
             !Arc::ptr_eq(subscription, ended)
         });
     }
-}
-
-/// Reads the type of a message, such as `REQ`, even if the rest is not valid JSON.
-fn message_type(text: &[u8]) -> Option<String> {
-    let members = text.trim_ascii_start().strip_prefix(b"[")?;
-    serde_json::Deserializer::from_slice(members)
-        .into_iter()
-        .next()?
-        .ok()
 }
 
 #[cfg(test)]

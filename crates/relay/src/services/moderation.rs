@@ -8,7 +8,8 @@
 //! If the store has no space to move the events, the change is deferred and tried again later. The events of a deferred
 //! ban are *hidden in place*: they stay in the store, and readers filter them out.
 //!
-//! `counts.rs` counts the events that a ban or a purge would reach.
+//! This file decides what to do, and when. `hiding.rs` moves events into a case, and `emptying.rs` out of it. `counts.rs`
+//! counts the events that a ban or a purge would reach.
 //!
 //! # Invariants
 //!
@@ -19,19 +20,19 @@
 //!   relay's.
 
 mod counts;
+mod emptying;
+mod hiding;
 
-use std::{collections::BTreeMap, mem::take, sync::Arc, time::Duration};
+use std::{mem::take, sync::Arc, time::Duration};
 
 use esker_events_api::{
-    Change, Filters, Observing, PageLimits, Pager, Quarantine, Query,
+    PageLimits,
     quarantine::{Case, Destination},
 };
-use esker_nostr::{Canonical, EventFields, EventId, Filter};
-use parking_lot::Mutex;
-use tokio::sync::Notify;
+use esker_nostr::Filter;
 
-use self::counts::case_size;
 pub(crate) use self::counts::{count, count_held};
+use self::{counts::case_size, hiding::LateArrivals};
 use super::{
     Service, ServiceError,
     retention::{Timeline, set_back},
@@ -47,8 +48,6 @@ const SLICE: PageLimits = PageLimits {
     bytes: 1 << 20,
     time: Duration::from_millis(10),
 };
-
-const BANS_PER_QUERY: usize = 300;
 
 const REVIEW_INTERVAL_SECS: i64 = 600;
 
@@ -103,44 +102,9 @@ async fn moderate(node: Arc<Node>) -> Result<()> {
     }
 }
 
-/// Banned events that were stored anyway: by a node that did not know of the ban yet, or by an import.
-#[derive(Default)]
-struct LateArrivals {
-    /// The events that `moderate` has yet to hide.
-    targets: Mutex<Vec<Target>>,
-    /// Wakes `moderate` when `targets` has grown.
-    news: Notify,
-}
-
-impl LateArrivals {
-    /// Collects each newly stored event that a ban hides, until the returned observer is dropped.
-    fn watch(self: &Arc<Self>, node: &Arc<Node>) -> Observing {
-        let late = Arc::clone(self);
-        let observer = Arc::clone(node);
-        Observing::new(&node.store, move |changes| {
-            let settings = observer.settings();
-            for change in changes {
-                if let Change::Accepted(accepted) = change
-                    && settings.ban_hiding(&*accepted.event).is_some()
-                {
-                    late.targets.lock().push(Target::Event(accepted.event.id()));
-                    late.news.notify_one();
-                }
-            }
-        })
-    }
-}
-
 /// The work of the node that holds the leader lock. A command can be that node while no relay runs.
 pub(crate) struct Moderation<'n> {
     node: &'n Node,
-}
-
-/// The result of moving events.
-#[derive(Default)]
-struct MoveResult {
-    events: u64,
-    case_without_space: Option<i64>,
 }
 
 impl<'n> Moderation<'n> {
@@ -155,7 +119,7 @@ impl<'n> Moderation<'n> {
         node.read_changes().await?;
         while let Some((change, effect)) = first_pending(&node.settings()) {
             let record = match self.carry_out(effect).await? {
-                Some(events) => done_with_files(node, change, effect, events).await,
+                Some(events) => done_record_with_files(node, change, effect, events).await,
                 None => self.deferral(change, effect).await?,
             };
             // Restoring or deleting events may have freed space for the deferred changes.
@@ -213,7 +177,7 @@ impl<'n> Moderation<'n> {
         let mut records = Vec::new();
         for (&change, &effect) in &settings.stored.deferred {
             if let Some(events) = self.carry_out(effect).await? {
-                records.push(done_with_files(node, change, effect, events).await);
+                records.push(done_record_with_files(node, change, effect, events).await);
             }
         }
 
@@ -264,208 +228,29 @@ impl<'n> Moderation<'n> {
         for case in cases {
             let stored = Arc::clone(&node.settings().stored);
             // A case with an unfinished restore or purge is left to that change, which counts its events.
-            let is_open = |effect: &Effect| matches!(effect, Effect::Restore(of) | Effect::Purge(of) if *of == case.number);
-
-            // If a wrong clock has dated the case in the future, a new `Done` record restarts its time for an undo.
-            if matches!(node.settings().case_state(case.number), CaseState::Since(since) if timeline.is_future(since))
-            {
-                node.publish([done(node, case.number, case.events)]).await?;
-            } else if !stored
+            let empties_case = |effect: &Effect| matches!(effect, Effect::Restore(of) | Effect::Purge(of) if *of == case.number);
+            let is_being_emptied = stored
                 .pending
                 .values()
                 .chain(stored.deferred.values())
-                .any(is_open)
-            {
+                .any(empties_case);
+            let state = node.settings().case_state(case.number);
+
+            // If a wrong clock has dated the case in the future, a new `Done` record restarts its time for an undo.
+            if matches!(state, CaseState::Since(since) if timeline.is_future(since)) {
+                node.publish([done_record(node, case.number, case.events)])
+                    .await?;
+            } else if !is_being_emptied {
                 self.empty_case(case.number, Some(&timeline)).await?;
             }
         }
 
         self.retry_deferred().await
     }
-
-    /// Takes the events of all bans out of the store.
-    async fn hide_all(&self) -> Result<()> {
-        let targets: Vec<_> = self
-            .node
-            .settings()
-            .stored
-            .bans
-            .values()
-            .map(|ban| ban.target)
-            .collect();
-        self.hide_or_defer(&targets).await
-    }
-
-    /// Takes the events of these targets out of the store, and defers a ban for which the store has no space.
-    async fn hide_or_defer(&self, targets: &[Target]) -> Result<()> {
-        for targets in targets.chunks(BANS_PER_QUERY) {
-            let case_without_space = self.hide(targets).await?.case_without_space;
-            if let Some(case) =
-                case_without_space.filter(|case| !self.node.settings().stored.deferred.contains_key(case))
-            {
-                self.node
-                    .publish([self.deferral(case, Effect::Hide(case)).await?])
-                    .await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Takes the events of these targets out of the store, as far as the settings hide them. It stops at the
-    /// first case for which the store has no space.
-    async fn hide(&self, targets: &[Target]) -> Result<MoveResult> {
-        let node = self.node;
-        let mut moved = MoveResult::default();
-        let mut pager = Pager::unbudgeted(Query::new(filters(targets)).with_limits(SLICE));
-        while let Some(page) = pager.page(&*node.store).await? {
-            let settings = node.snapshot();
-            let mut by_case = BTreeMap::<i64, Vec<EventId>>::new();
-            for event in page.events.iter().map(|json| Canonical::new(json)) {
-                if let Some(case) = settings.ban_hiding(&event) {
-                    by_case.entry(case).or_default().push(event.id());
-                }
-            }
-
-            for (case, ids) in by_case {
-                let Some(events) = self.take_out(case, ids).await? else {
-                    moved.case_without_space = Some(case);
-                    return Ok(moved);
-                };
-                moved.events += events;
-            }
-        }
-        Ok(moved)
-    }
-
-    /// Moves events into a case, or deletes them if their ban can no longer be undone. Returns their number,
-    /// or `None` if the store has no space.
-    async fn take_out(&self, case: i64, ids: Vec<EventId>) -> Result<Option<u64>> {
-        let node = self.node;
-        let settings = node.snapshot();
-        let is_deferred = settings.stored.deferred.contains_key(&case);
-        // A deferred ban also becomes final when its time for an undo is over, because its events have been hidden in
-        // place for that long.
-        let is_final = match settings.case_state(case) {
-            CaseState::Since(since) if is_deferred && settings.fixed.is_serving => {
-                Timeline::read(node).await?.elapsed(since) >= settings.undo_seconds()
-            }
-            state => state == CaseState::Purged,
-        };
-
-        let Some(quarantine) = node.store.quarantine().filter(|_| !is_final) else {
-            return Ok(Some(
-                node.store
-                    .delete(Filters::from([Filter::default().ids(ids)]))
-                    .await?,
-            ));
-        };
-
-        if !is_deferred {
-            renew(node, case).await?;
-        }
-        match quarantine.hold(case, ids).await {
-            Err(esker_events_api::Error::DiskFull) => Ok(None),
-            held => Ok(Some(held?)),
-        }
-    }
-
-    /// Restores the events of a case if its ban is lifted, and deletes them if the case is purged or its time
-    /// is over. The settings are checked again before each slice.
-    ///
-    /// The `timeline` tells how long the relay has run. Without it, no case expires, which is how a command
-    /// calls this.
-    async fn empty_case(&self, case: i64, timeline: Option<&Timeline>) -> Result<ReleaseCounts> {
-        let node = self.node;
-        let mut released = ReleaseCounts::default();
-        let Some(quarantine) = node.store.quarantine() else {
-            return Ok(released);
-        };
-
-        loop {
-            let settings = node.snapshot();
-            let is_over =
-                |since| timeline.is_some_and(|timeline| timeline.elapsed(since) >= settings.undo_seconds());
-            let release = match settings.case_state(case) {
-                CaseState::Lifted => Release::Restore,
-                CaseState::Purged => Release::Delete,
-                CaseState::Since(since) if is_over(since) => Release::Delete,
-                CaseState::Since(_) | CaseState::Unknown => return Ok(released),
-            };
-
-            if release == Release::Delete
-                && let Some(Target::Author(author)) = target_of(node, case)
-            {
-                node.delete_old_versions(author).await?;
-            }
-            if !self
-                .release_slice(quarantine, case, release, &mut released)
-                .await?
-            {
-                return Ok(released);
-            }
-        }
-    }
-
-    /// Releases the first events of a case. Returns whether there were any.
-    async fn release_slice(
-        &self,
-        quarantine: &dyn Quarantine,
-        case: i64,
-        release: Release,
-        released: &mut ReleaseCounts,
-    ) -> Result<bool> {
-        let is_lifted = release == Release::Restore;
-        // Released events leave the case, so each slice is read from the start.
-        let slice = quarantine.read(case, 0, SLICE).await?;
-
-        let settings = self.node.snapshot();
-        // The events by the case of another ban that hides them. Those under `None` leave the quarantine.
-        let mut by_ban = BTreeMap::<Option<i64>, Vec<EventId>>::new();
-        for held in &slice {
-            // An event that another ban hides must not appear even for a moment, so it moves into that ban's
-            // case.
-            let other = held
-                .event()
-                .filter(|_| is_lifted)
-                .and_then(|event| settings.ban_hiding(&event));
-            by_ban.entry(other).or_default().push(held.id);
-        }
-
-        for (other, ids) in by_ban {
-            match other {
-                Some(other) => {
-                    renew(self.node, other).await?;
-                    quarantine.release(ids, Destination::Case(other)).await?;
-                }
-                None if is_lifted => released.restored += self.node.restore(ids).await?,
-                None => released.deleted += quarantine.release(ids, Destination::Nowhere).await?,
-            }
-        }
-
-        // An empty list announces that the restore is over.
-        if is_lifted && slice.is_empty() {
-            self.node.restore(Vec::new()).await?;
-        }
-        Ok(!slice.is_empty())
-    }
-}
-
-/// What becomes of the events that leave a case.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Release {
-    Restore,
-    Delete,
-}
-
-/// The numbers of events that have left a case.
-#[derive(Default)]
-struct ReleaseCounts {
-    restored: u64,
-    deleted: u64,
 }
 
 /// Returns the record that marks a change as carried out.
-fn done(node: &Node, change: i64, events: u64) -> Record {
+fn done_record(node: &Node, change: i64, events: u64) -> Record {
     let at = node.clock.now();
     Record::Done {
         change,
@@ -475,8 +260,8 @@ fn done(node: &Node, change: i64, events: u64) -> Record {
     }
 }
 
-/// Like [`done`], with the number of uploaded files that the change has reached, for the history.
-async fn done_with_files(node: &Node, change: i64, effect: Effect, events: u64) -> Record {
+/// Like [`done_record`], with the number of uploaded files that the change has reached, for the history.
+async fn done_record_with_files(node: &Node, change: i64, effect: Effect, events: u64) -> Record {
     let settings = node.snapshot();
     let history = &settings.stored.history;
     let files = match (effect, history.get(change)) {
@@ -507,14 +292,17 @@ fn target_of(node: &Node, case: i64) -> Option<Target> {
 ///
 /// It does nothing if that time has begun within the last `REVIEW_INTERVAL_SECS` seconds, or if the ban is pending or
 /// deferred and so gets a `Done` record anyway.
-pub(super) async fn renew(node: &Node, case: i64) -> std::result::Result<(), esker_coord_runtime::Error> {
+pub(super) async fn restart_undo_period(
+    node: &Node,
+    case: i64,
+) -> std::result::Result<(), esker_coord_runtime::Error> {
     let stored = Arc::clone(&node.settings().stored);
     let is_old = stored
         .bans
         .get(&case)
         .is_some_and(|ban| ban.held_at < node.clock.now() - REVIEW_INTERVAL_SECS);
     if is_old && !stored.pending.contains_key(&case) && !stored.deferred.contains_key(&case) {
-        node.publish([done(node, case, 0)]).await?;
+        node.publish([done_record(node, case, 0)]).await?;
     }
     Ok(())
 }

@@ -167,8 +167,14 @@ impl Change {
             ));
         }
 
+        self.entry = self.normalised_entry()?;
+        self.check_texts()?;
+        Ok(self)
+    }
+
+    fn normalised_entry(&self) -> Result<String, String> {
         let entry = self.entry.trim();
-        self.entry = match self.subject {
+        Ok(match self.subject {
             Subject::Author => author(entry)?.to_string(),
             Subject::Event => event(entry)?.to_string(),
             Subject::Kind => kind(entry)?.to_string(),
@@ -196,20 +202,7 @@ impl Change {
                 format!("{holder} {}", right.trim())
             }
             Subject::Relay => {
-                let is_choice = self
-                    .value
-                    .as_ref()
-                    .is_none_or(|value| [ALL, ALLOWED].contains(&value.text()));
-                match entry {
-                    WRITERS | READERS if is_choice => {}
-                    WRITERS | READERS => return Err(format!("`{entry}` must be `{ALL}` or `{ALLOWED}`")),
-                    _ if TEXTS.contains(&entry) => {
-                        self.value
-                            .as_ref()
-                            .map_or(Ok(()), |value| check_text(entry, value.text()))?;
-                    }
-                    _ => return Err(format!("the relay has no setting named `{entry}`")),
-                }
+                check_relay_setting(entry, self.value.as_ref().map(Value::text))?;
                 entry.to_owned()
             }
             Subject::Quarantine | Subject::Removal => {
@@ -218,8 +211,11 @@ impl Change {
                     .map_err(|_| format!("`{entry}` is not the number of a change"))?
                     .to_string()
             }
-        };
+        })
+    }
 
+    /// Refuses a secret key in the entry or the value, and a value that is too long.
+    fn check_texts(&self) -> Result<(), String> {
         let texts = [&*self.entry, self.value.as_ref().map_or("", Value::text)];
         if texts.iter().any(|text| has_secret_key(text)) {
             return Err(
@@ -236,12 +232,22 @@ impl Change {
                 "the text is too long: {length} characters, the limit is {TEXT_CHARS_MAX}"
             ));
         }
-        Ok(self)
+        Ok(())
+    }
+}
+
+/// Checks an entry of [`Subject::Relay`], and its new value unless the change clears it.
+fn check_relay_setting(entry: &str, value: Option<&str>) -> Result<(), String> {
+    match entry {
+        WRITERS | READERS if value.is_none_or(|value| [ALL, ALLOWED].contains(&value)) => Ok(()),
+        WRITERS | READERS => Err(format!("`{entry}` must be `{ALL}` or `{ALLOWED}`")),
+        _ if TEXTS.contains(&entry) => value.map_or(Ok(()), |text| check_shown_text(entry, text)),
+        _ => Err(format!("the relay has no setting named `{entry}`")),
     }
 }
 
 /// Checks a value for one of the [`TEXTS`], which clients show (RELAY-261).
-fn check_text(entry: &str, text: &str) -> Result<(), String> {
+fn check_shown_text(entry: &str, text: &str) -> Result<(), String> {
     let is_url = ["https://", "http://", "data:image/"].iter().any(|scheme| {
         let rest = text.strip_prefix(scheme);
         rest.is_some_and(|rest| !rest.is_empty() && !rest.contains(char::is_whitespace))

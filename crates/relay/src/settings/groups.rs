@@ -91,7 +91,7 @@ impl Settings {
     }
 
     pub(super) fn apply(&mut self, given: Arc<Rules>) {
-        let rules = self.recorded.add_omitted(&given);
+        let rules = self.recorded.complete(&given);
         let followed = |group: &Group| {
             let mut known = self
                 .groups()

@@ -1,4 +1,14 @@
 //! The limits on reading that a store keeps when its configuration omits them (RELAY-231).
+//!
+//! A private store must not become public because somebody starts it with a missing or wrong configuration. So the store
+//! records its [`ReadLimits`], and the [`Settings`] combine three things:
+//!
+//! - `given` is the configuration as it was written.
+//! - `recorded` has the limits under which the store was served before. Each holds until [`Rules::lifted`] names it.
+//! - `rules` is what applies: `given`, completed with the recorded readers, writers and readable kinds.
+//!
+//! Other limits cannot be completed, such as a read plugin. They are [unmet](Settings::unmet_limits), and the relay
+//! refuses to serve. An export, a merge and a copy compare two stores' limits with [`Settings::limits_on`].
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -8,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Group, Rules, Settings, has};
 
+/// The group that keeps the recorded readers allowed, if the configuration names no key at all.
 const RECORDED_READERS_GROUP: &str = "recorded readers";
 
 /// A limit that a store keeps, unless [`Rules::lifted`] names it.
@@ -91,7 +102,7 @@ impl ReadLimits {
     }
 
     /// Adds the limits that only `other` has.
-    pub(crate) fn with(self, other: Self) -> Self {
+    pub(crate) fn union(self, other: Self) -> Self {
         let private_kinds: BTreeSet<_> = self
             .private_kinds
             .into_iter()
@@ -120,8 +131,8 @@ impl ReadLimits {
         }
     }
 
-    /// Adds the limits that a configuration omits.
-    pub(super) fn add_omitted(&self, given: &Arc<Rules>) -> Arc<Rules> {
+    /// Returns a configuration with those of these limits that it omits and does not lift.
+    pub(super) fn complete(&self, given: &Arc<Rules>) -> Arc<Rules> {
         let kept = self.not_lifted_by(given);
         let mut completed = Arc::clone(given);
         if let Some(kinds) = kept.kinds.filter(|_| given.demands.read_kinds.is_empty()) {
@@ -174,14 +185,13 @@ impl Settings {
             && groups.any(|group| group.name == RECORDED_READERS_GROUP && group.authors.contains(key))
     }
 
-    /// True if the store was served with this limit, and the configuration does not lift it.
-    fn keeps(&self, limit: AccessLimit, is_recorded: bool) -> bool {
-        is_recorded && !self.rules.lifted.contains(&limit)
+    fn lifts(&self, limit: AccessLimit) -> bool {
+        self.rules.lifted.contains(&limit)
     }
 
     /// True if nobody reads the events of a room that the relay does not know.
     pub(crate) fn hides_unknown_rooms(&self) -> bool {
-        self.rules.has_rooms || self.keeps(AccessLimit::Rooms, self.recorded.has_rooms)
+        self.rules.has_rooms || self.recorded.has_rooms && !self.lifts(AccessLimit::Rooms)
     }
 
     /// The limits that keep the events of a kind from a stranger, apart from those of rooms.
@@ -189,14 +199,14 @@ impl Settings {
         use AccessLimit::{ReadKinds, ReadPolicy, Readers};
         let recorded = &self.recorded;
         let is_closed = self.limits_readers() || !self.stored.unreadable.is_empty();
-        let has_policy = self.fixed.has_read_policies || self.keeps(ReadPolicy, recorded.has_policy);
+        let has_policy = self.fixed.has_read_policies || recorded.has_policy && !self.lifts(ReadPolicy);
         let is_unlisted = match &self.rules.demands.read_kinds {
-            kinds if kinds.is_empty() => self.keeps(ReadKinds, recorded.kinds.is_some()),
+            kinds if kinds.is_empty() => recorded.kinds.is_some() && !self.lifts(ReadKinds),
             kinds => !has(kinds, &kind),
         };
         let private = AccessLimit::of_private(kind);
         let is_private = has(&self.fixed.private_kinds, &kind)
-            || self.keeps(private, recorded.private_kinds.contains(&kind));
+            || recorded.private_kinds.contains(&kind) && !self.lifts(private);
 
         let limits = [
             is_closed.then_some(Readers),
@@ -242,7 +252,7 @@ impl Settings {
             limits_writers: false,
             ..self.recorded.not_lifted_by(rules)
         };
-        in_force.with(unapplied)
+        in_force.union(unapplied)
     }
 
     /// The allowed authors that the configuration names by their keys, and that no group forbids to write.

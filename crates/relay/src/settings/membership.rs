@@ -13,7 +13,7 @@ use esker_nostr::PublicKey;
 use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
 
 use super::{
-    Change, HistoryEntry, Operator, Record, Settings, Subject, Target,
+    AppliedChange, Change, Operator, Record, Settings, Subject, Target,
     record::{Lapse, MemberRecord},
     standing::Standing,
 };
@@ -149,7 +149,7 @@ impl Settings {
     /// Returns the named members in the order of their keys. The members from contact lists are left out.
     pub(crate) fn members(&self) -> impl Iterator<Item = PublicKey> {
         let configured = self.configured_keys();
-        let mut named = self.stored.named.iter().copied().peekable();
+        let mut named = self.stored.privileged_keys.iter().copied().peekable();
         let mut listed = configured.clone().into_iter().peekable();
 
         // Merges the two sorted lists, and yields a key that is in both once.
@@ -254,9 +254,9 @@ impl Settings {
 
     /// Returns the record that restores a membership's end when the change `made` is undone. Returns `None` if the
     /// change is not about an author, or there was and is no end.
-    pub(crate) fn earlier_end(&self, made: &HistoryEntry) -> Option<Record> {
+    pub(crate) fn earlier_end(&self, made: &AppliedChange) -> Option<Record> {
         let key = Target::of(&made.change)?.author()?;
-        match made.previous_end {
+        match made.membership_end_before {
             Some(at) => Some(Record::until(&key, at)),
             None => (self.stored.membership_ends.until(&key))
                 .map(|_| Record::Members(MemberRecord::Untimed(key.to_string()))),

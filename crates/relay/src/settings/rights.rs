@@ -181,9 +181,9 @@ impl Settings {
                     None => format!("there is no role `{entry}`"),
                 })
             }
-            (Subject::Word, _) if change.denies() && self.stored.words.size() >= WORDS_MAX => Err(format!(
-                "{WORDS_MAX} words are banned already, which is the limit"
-            )),
+            (Subject::Word, _) if change.denies() && self.stored.denied_words.size() >= WORDS_MAX => Err(
+                format!("{WORDS_MAX} words are banned already, which is the limit"),
+            ),
             (Subject::Right, _) => {
                 let (holder, right) = entry.split_once(' ').unwrap_or_default();
                 self.check_grant(holder, right)

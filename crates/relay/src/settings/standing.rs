@@ -16,7 +16,7 @@ pub(super) enum Standing {
     /// An allowed author or an operator whose group may not write.
     Reader,
     /// A stranger whose group may publish its own events, but has no other right (RELAY-220).
-    Writer,
+    WriteOnly,
     /// Nothing is decided about the key.
     Stranger,
     /// A stranger whose group may not write.
@@ -56,7 +56,7 @@ impl Settings {
         match (is_operator || has(&list.allowed, key), writes.is_none()) {
             (true, true) => Standing::Member,
             (true, false) => Standing::Reader,
-            (false, true) if only_writes => Standing::Writer,
+            (false, true) if only_writes => Standing::WriteOnly,
             (false, true) => Standing::Stranger,
             (false, false) => Standing::Excluded,
         }

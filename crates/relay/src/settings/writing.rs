@@ -1,7 +1,11 @@
 //! Decides whether a client may write an event (RELAY-25, 26, 36, 38, 39, 206, 220).
 //!
-//! The decision depends on the [`Standing`] of the event's [`writer`]. A *group message* (kind 445) is an encrypted
-//! message under a one-time key, and is unrelated to both the configured groups and rooms.
+//! [`Settings::may_write`] runs twice for each event. Before the signature check, it makes the cheap checks that need not
+//! trust the author. Afterwards, it decides by the [`Standing`] of the event's [`accountable_key`]. A relay that limits
+//! its writers still lets a stranger's event in through a [`StrangerAccess`].
+//!
+//! A *group message* (kind 445) is an encrypted message under a one-time key, and is unrelated to both the configured
+//! groups and rooms.
 
 use esker_nostr::{Event, EventFields, PublicKey, kind};
 
@@ -20,6 +24,16 @@ pub(crate) struct WriteRequest<'a> {
     pub(crate) now: i64,
 }
 
+/// The condition on which the relay accepts a stranger's event.
+enum StrangerAccess {
+    Open,
+    /// The event must tag a member, or come from a member's client under a one-time key.
+    LinkedToMember,
+    /// The client must have authenticated as a member.
+    SentByMember,
+    Closed,
+}
+
 /// The counter that a refusal increases, and the reason that the client gets.
 pub(super) type Refused = (Refusal, PrefixedReason);
 
@@ -31,8 +45,12 @@ const SENDER_UNKNOWN: &str = "only an allowed author may send this event here (N
 
 const AUTHOR_DENIED: &str = "this relay does not accept events from this author";
 
+fn author_refusal(detail: &str) -> Refused {
+    (Refusal::DeniedAuthor, PrefixedReason::blocked(detail))
+}
+
 /// Returns the key whose rights and limits apply to an event: the recipient of a gift wrap, and otherwise the author.
-fn writer(event: &Event) -> PublicKey {
+fn accountable_key(event: &Event) -> PublicKey {
     if event.kind() == kind::EPHEMERAL_GIFT_WRAP {
         return tagged(event, &["p"]).next().unwrap_or_else(|| event.pubkey());
     }
@@ -46,32 +64,34 @@ pub(crate) fn tagged<'e>(event: &'e Event, names: &'e [&str]) -> impl Iterator<I
 }
 
 impl Settings {
-    /// Decides whether an event is accepted. The caller asks twice, and both calls must pass.
-    ///
-    /// Before the signature check, this checks the client's authentication, the proof of work, the kind and the
-    /// words. After it, this checks the author, bans and the event's age.
+    /// Decides whether an event is accepted. The caller asks before and after the signature check, and both calls must
+    /// pass.
     pub(crate) fn may_write(&self, write: &WriteRequest<'_>) -> Result<(), Refused> {
         let event = write.event;
         // While the stored settings are damaged, only the configured operators may write.
         self.check_readable(&[event.pubkey()])
             .map_err(|reason| (Refusal::Other, reason))?;
 
+        // On a relay with invites (NIP-43), only a ban refuses a request to join or leave. The lists of authors and
+        // kinds would keep out those who are invited.
         if self.rules.has_members && matches!(event.kind(), kinds::JOIN | kinds::LEAVE) {
-            // On a relay with invites (NIP-43), only a ban refuses a request to join or leave. The lists of authors and
-            // kinds would keep out those who are invited. For a banned key, `check_author` returns the refusal.
-            let is_banned = write.is_verified && self.standing(&event.pubkey()) == Standing::Banned;
-            return if is_banned {
-                self.check_author(write)
-            } else {
-                Ok(())
-            };
+            if write.is_verified && self.is_banned(&event.pubkey()) {
+                return Err(author_refusal(AUTHOR_DENIED));
+            }
+            return Ok(());
         }
 
         if write.is_verified {
             self.check_author(write)?;
-            return self.check_retention(event, write.now);
+            self.check_retention(event, write.now)
+        } else {
+            self.check_unverified(write)
         }
+    }
 
+    /// Checks the client's authentication, the proof of work, the kind and the words.
+    fn check_unverified(&self, write: &WriteRequest<'_>) -> Result<(), Refused> {
+        let event = write.event;
         if let Some(keys) = write.keys {
             self.check_authenticated(event, keys)?;
         }
@@ -85,10 +105,10 @@ impl Settings {
         self.check_words(event)
     }
 
-    /// Returns the size limit for this event in bytes: that of its writer's group, or else the relay's.
+    /// Returns the size limit for this event in bytes: that of its accountable key's group, or else the relay's.
     pub(crate) fn event_bytes(&self, event: &Event) -> usize {
         let own = self
-            .group_of(&[writer(event)])
+            .group_of(&[accountable_key(event)])
             .and_then(|group| group.event_bytes);
         own.unwrap_or(self.fixed.limits.event_bytes)
     }
@@ -157,7 +177,7 @@ impl Settings {
     /// then the configured lists.
     fn check_kind(&self, event: &Event) -> Result<(), Refused> {
         let kind = event.kind();
-        let group_kinds = self.group_of(&[writer(event)]).map(|group| &group.kinds);
+        let group_kinds = self.group_of(&[accountable_key(event)]).map(|group| &group.kinds);
         // The group's list applies only if it is not empty, and no operator has decided about this kind.
         let detail = match group_kinds
             .filter(|group_kinds| !group_kinds.is_empty() && self.stored.allows_kind(kind).is_none())
@@ -176,7 +196,7 @@ impl Settings {
     /// Refuses an event whose text has a word that an operator or the configuration denies.
     fn check_words(&self, event: &Event) -> Result<(), Refused> {
         let configured = &self.rules.denied_words;
-        let stored = &self.stored.words;
+        let stored = &self.stored.denied_words;
         if configured.is_empty() && stored.is_empty() {
             return Ok(());
         }
@@ -195,65 +215,75 @@ impl Settings {
     }
 
     /// Checks that the event's author, or the recipient of a gift wrap, may write to this relay.
-    fn check_author(&self, WriteRequest { event, keys, .. }: &WriteRequest<'_>) -> Result<(), Refused> {
-        let blocked = |detail: &str| Err((Refusal::DeniedAuthor, PrefixedReason::blocked(detail)));
-        let author = event.pubkey();
-        let writer = writer(event);
-        // The two keys differ only for a gift wrap. Its author must not be banned, and its recipient decides the rest.
-        if author != writer && self.standing(&author) == Standing::Banned {
-            return blocked(AUTHOR_DENIED);
+    fn check_author(&self, write: &WriteRequest<'_>) -> Result<(), Refused> {
+        let author = write.event.pubkey();
+        let accountable = accountable_key(write.event);
+        let is_for_recipient = author != accountable;
+        if is_for_recipient && self.is_banned(&author) {
+            return Err(author_refusal(AUTHOR_DENIED));
         }
 
-        let standing = match self.standing(&writer) {
-            // A `Writer` may publish its own events, but may receive gift wraps only as a stranger may.
-            Standing::Writer if author != writer => Standing::Stranger,
-            standing => standing,
+        let access = match self.standing(&accountable) {
+            Standing::Member => return Ok(()),
+            Standing::WriteOnly if !is_for_recipient => return Ok(()),
+            // A write-only key may receive gift wraps only as a stranger may.
+            Standing::WriteOnly | Standing::Stranger => self.stranger_access(write),
+            Standing::Reader | Standing::Excluded | Standing::Banned => StrangerAccess::Closed,
         };
+        match access {
+            StrangerAccess::Open => Ok(()),
+            StrangerAccess::LinkedToMember => self.check_link_to_member(write),
+            StrangerAccess::SentByMember => self.check_group_message_sender(write.keys),
+            StrangerAccess::Closed if is_for_recipient => Err(author_refusal(
+                "this relay does not accept messages for this recipient",
+            )),
+            StrangerAccess::Closed => Err(author_refusal(AUTHOR_DENIED)),
+        }
+    }
 
-        let is_from_client = keys.is_some();
-        match standing {
-            Standing::Member | Standing::Writer => return Ok(()),
-            // The relay is open to strangers, or has signed the event itself.
-            Standing::Stranger if !self.limits_writers() || self.own_key == Some(author) => return Ok(()),
-            Standing::Stranger if is_from_client && self.is_open_kind(event.kind()) => return Ok(()),
-            // Anybody may ask to leave a room. The room's own rules refuse the request of an author who is not in it.
-            Standing::Stranger
-                if self.rules.has_rooms && event.kind() == kinds::LEAVE_ROOM && is_from_client =>
-            {
-                return Ok(());
-            }
-            // A zap receipt (NIP-57) is signed by the wallet of the payment's recipient, and wallets are not members.
-            Standing::Stranger if self.rules.has_rooms && event.kind() == kinds::ZAP_RECEIPT => {}
-            // `accept_replies` admits events that tag a member. Withdrawals are kept forever, so a tag must not be
-            // enough to store one.
-            Standing::Stranger if self.rules.accept_replies && !is_withdrawal(event.kind()) => {}
-            Standing::Stranger if self.rules.accept_group_messages && event.kind() == kind::GROUP_MESSAGE => {
-                return self.check_group_message_sender(*keys);
-            }
-            _ if author != writer => {
-                return blocked("this relay does not accept messages for this recipient");
-            }
-            _ => return blocked(AUTHOR_DENIED),
+    fn stranger_access(&self, write: &WriteRequest<'_>) -> StrangerAccess {
+        let rules = &self.rules;
+        let is_from_client = write.keys.is_some();
+        if !self.limits_writers() || self.own_key == Some(write.event.pubkey()) {
+            return StrangerAccess::Open;
         }
 
-        // A stranger's event passes if it tags a member. An event under a one-time key also passes if the
-        // client has authenticated as a member.
+        match write.event.kind() {
+            open if is_from_client && self.is_open_kind(open) => StrangerAccess::Open,
+            // Anybody may ask to leave a room. The room's own rules refuse the request of an author who is not in it.
+            kinds::LEAVE_ROOM if rules.has_rooms && is_from_client => StrangerAccess::Open,
+            // A zap receipt (NIP-57) is signed by the wallet of the payment's recipient, and wallets are not members.
+            kinds::ZAP_RECEIPT if rules.has_rooms => StrangerAccess::LinkedToMember,
+            // Withdrawals are kept forever, so a tag must not be enough to store one.
+            other if rules.accept_replies && !is_withdrawal(other) => StrangerAccess::LinkedToMember,
+            kind::GROUP_MESSAGE if rules.accept_group_messages => StrangerAccess::SentByMember,
+            _ => StrangerAccess::Closed,
+        }
+    }
+
+    /// Checks the condition of [`StrangerAccess::LinkedToMember`].
+    fn check_link_to_member(&self, write: &WriteRequest<'_>) -> Result<(), Refused> {
+        let event = write.event;
         let is_member = |key: PublicKey| self.standing(&key) == Standing::Member;
-        let one_time_keys = keys.filter(|_| ONE_TIME_KEY_KINDS.contains(&event.kind()));
-        if one_time_keys.is_some_and(|keys| keys.iter().copied().any(is_member)) {
+        // The client's keys count only if the author does not identify the sender.
+        let sender_keys = write.keys.filter(|_| ONE_TIME_KEY_KINDS.contains(&event.kind()));
+        if sender_keys.is_some_and(|keys| keys.iter().copied().any(is_member)) {
             return Ok(());
         }
         if tagged(event, &["p", "P"]).any(is_member) {
-            return self.check_mention(event, !is_from_client);
+            let is_from_relay = write.keys.is_none();
+            return self.check_mention(event, is_from_relay);
         }
         // The client has not authenticated yet, and the event may pass once it does.
-        if one_time_keys.is_some_and(<[_]>::is_empty) {
+        if sender_keys.is_some_and(<[_]>::is_empty) {
             return Err((
                 Refusal::DeniedAuthor,
                 PrefixedReason::auth_required(SENDER_UNKNOWN),
             ));
         }
-        blocked("this relay accepts only events from allowed authors, and events that tag one")
+        Err(author_refusal(
+            "this relay accepts only events from allowed authors, and events that tag one",
+        ))
     }
 
     /// True if the event is a stranger's list or article that passes if the store has an earlier event of its author

@@ -1,22 +1,27 @@
 //! Records the relay's access rules in its store, because neither a backup nor `--store` brings the configuration along.
 //!
-//! The store keeps its limits on reading until a configuration lifts them (RELAY-231). Its other rules only cause a
-//! warning after a restore (RELAY-164). They are saved with the epoch of the change log, which a restore replaces, so
-//! rules from another epoch are those of a backup.
+//! The [`RecordedAccess`] has two things, which differ in their force:
+//!
+//! - Its *limits* ([`ReadLimits`]) are enforced. Every node inherits them until a configuration lifts them (RELAY-231).
+//! - Its *rules* ([`AccessRule`]) only cause a warning, if a restored relay is more open than its backup (RELAY-164).
+//!
+//! The rules are saved with the epoch of the change log, which a restore replaces. So rules from another epoch are those
+//! of a backup. The leader overwrites them only once the relay applies them all, or the operator accepts the difference.
+//! `part.rs` has the health check, and carries the record through a copy or a restore.
+
+mod part;
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
-use esker_db_api::BoxFuture;
 use esker_events_api::Error;
-use esker_nostr::{Event, EventFields as _};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
+pub(crate) use self::part::AccessState;
 use crate::{
-    finding::{Finding, Level},
-    node::{Copier, Item, Node, Part, PartFuture, Restore, Transfer},
+    node::Node,
     services::{Service, ServiceError},
-    settings::{AccessLimit, ReadLimits, Settings},
+    settings::{ReadLimits, Settings},
 };
 
 const BLOB: &str = "relay.access";
@@ -103,7 +108,7 @@ impl RecordedAccess {
         }))
     }
 
-    /// The recorded limits, or else what the rules say of them.
+    /// The recorded limits. Release 0.1.4 recorded only rules, from which the limits are then derived.
     fn limits(&self) -> ReadLimits {
         let has = |rule| self.rules.contains(&rule);
         let private_kinds = self.rules.iter().filter_map(|rule| match rule {
@@ -163,8 +168,8 @@ pub(crate) async fn expect_access(source: &Node, node: &Node) -> Result<Vec<Acce
     let expected = RecordedAccess::read(source).await?;
     let mut own = RecordedAccess::read(node).await?;
     let is_new_store = own == RecordedAccess::default();
-    let is_known = expected.rules.is_subset(&own.rules);
-    if !is_known {
+    let has_all_rules = expected.rules.is_subset(&own.rules);
+    if !has_all_rules {
         own.limits = Some(own.limits());
         // Without an epoch, the rules count as those of a backup, so the relay does not overwrite them.
         own.epoch = None;
@@ -179,7 +184,7 @@ pub(crate) async fn expect_access(source: &Node, node: &Node) -> Result<Vec<Acce
 
     inherit_access(node).await?;
     keep_limits(node).await?;
-    Ok(if is_known {
+    Ok(if has_all_rules {
         Vec::new()
     } else {
         expected.missing_in(node)
@@ -192,9 +197,10 @@ pub(crate) async fn keep_limits(node: &Node) -> Result<(), Error> {
     add_limits(node, limits).await
 }
 
+/// Adds limits to the recorded ones.
 async fn add_limits(node: &Node, limits: ReadLimits) -> Result<(), Error> {
     let mut recorded = RecordedAccess::read(node).await?;
-    let limits = recorded.limits().with(limits);
+    let limits = recorded.limits().union(limits);
     if limits.exceeds_defaults() && limits != recorded.limits() {
         recorded.limits = Some(limits);
         node.save_blob(BLOB, &recorded).await?;
@@ -207,7 +213,7 @@ async fn add_limits(node: &Node, limits: ReadLimits) -> Result<(), Error> {
 pub(crate) async fn inherit_last_access(node: &Node) {
     let limits = match RecordedAccess::read(node).await {
         Ok(recorded) if recorded.rules.contains(&AccessRule::AllowedReaders) => {
-            recorded.limits().with(ReadLimits::closed())
+            recorded.limits().union(ReadLimits::closed())
         }
         Ok(recorded) => recorded.limits(),
         Err(_) => ReadLimits::closed(),
@@ -320,111 +326,6 @@ async fn follow(node: Arc<Node>) -> Result<(), ServiceError> {
             _ = node.wait_for(has_changed) => {}
             () = sleep(RETRY_INTERVAL), if !is_recorded => {}
         }
-    }
-}
-
-/// The recorded rules as a part of the relay's state.
-pub(crate) struct AccessState;
-
-impl Part for AccessState {
-    fn owns(&self, item: Item<'_>) -> bool {
-        item == Item::Blob(BLOB)
-    }
-
-    fn copier(&self) -> Option<Box<dyn Copier>> {
-        Some(Box::new(Self))
-    }
-
-    fn load<'n>(&'n self, node: &'n Node) -> BoxFuture<'n, Result<(), crate::error::Error>> {
-        Box::pin(async { Ok(inherit_access(node).await?) })
-    }
-
-    fn carry_over<'n>(&'n self, Restore { previous, node, .. }: &'n Restore) -> PartFuture<'n> {
-        let limits = previous.settings().read_limits();
-        Box::pin(async move { Ok(add_limits(node, limits).await?) })
-    }
-
-    fn exposes(&self, source: &Node, node: &Node, event: &Event) -> bool {
-        let limits = source.settings().portable_limits_on(event.kind());
-        node.settings().first_lacking(event.kind(), limits).is_some()
-    }
-
-    fn findings<'n>(&'n self, node: &'n Node) -> PartFuture<'n, Vec<Finding>> {
-        Box::pin(async move {
-            let settings = node.snapshot();
-            let inherited = match (settings.inherits_readers(), has_rooms_off(&settings)) {
-                (true, true) => Some([
-                    format!("{INHERITED}; {ROOMS_OFF}"),
-                    format!("{INHERITED_REMEDY}; {ROOMS_REMEDY}"),
-                ]),
-                (true, false) => Some([INHERITED, INHERITED_REMEDY].map(String::from)),
-                (false, true) => Some([ROOMS_OFF, ROOMS_REMEDY].map(String::from)),
-                (false, false) => None,
-            };
-            if let Some([found, remedy]) = inherited {
-                return Ok(vec![Level::Warning.of("access", found).remedy(remedy)]);
-            }
-
-            let recorded = RecordedAccess::read(node).await?;
-            let Some([found, remedy]) = AccessRule::warning(&recorded.missing_in(node)) else {
-                return Ok(Vec::new());
-            };
-
-            // Within one epoch, the operator has changed the rules on purpose.
-            if recorded.epoch == Some(node.store.log().end().await?.epoch()) {
-                return Ok(Vec::new());
-            }
-            Ok(vec![Level::Warning.of("access", found).remedy(remedy)])
-        })
-    }
-}
-
-impl Copier for AccessState {
-    /// The limits precede the events. A destination that has recorded its own keeps those, and must have the source's too.
-    fn before_events<'t>(&'t mut self, transfer: &'t Transfer) -> PartFuture<'t> {
-        Box::pin(async move {
-            let Transfer { source, target, .. } = transfer;
-            let copied_blob = format!("{}access", Transfer::BLOBS);
-            let mut theirs = RecordedAccess::read(source).await?;
-            let limits = theirs.limits().with(source.settings().read_limits());
-            if limits.exceeds_defaults() {
-                theirs.limits = Some(limits);
-            }
-
-            let own = RecordedAccess::read(target).await?;
-            let last_copied: RecordedAccess = target.blob(&copied_blob).await?.unwrap_or_default();
-            // An interruption between the two writes leaves `own` equal to `theirs`.
-            if theirs != last_copied && (own == last_copied || own == theirs) {
-                target.save_blob(BLOB, &theirs).await?;
-                target.save_blob(&copied_blob, &theirs).await?;
-            }
-
-            for node in [source, target] {
-                node.read_changes().await?;
-                inherit_access(node).await?;
-            }
-            let theirs = source.snapshot();
-            let own = target.snapshot();
-            // Any kind that neither list names behaves like the last.
-            let kinds = [
-                theirs.read_limits().private_kinds,
-                own.rules.demands.read_kinds.to_vec(),
-                vec![u16::MAX],
-            ];
-            let lacking = kinds
-                .concat()
-                .into_iter()
-                .find_map(|kind| own.first_lacking(kind, theirs.portable_limits_on(kind)));
-            let lacks_rooms = theirs.hides_unknown_rooms() && !own.hides_unknown_rooms();
-            match lacking.or(lacks_rooms.then_some(AccessLimit::Rooms)) {
-                Some(limit) => Err(format!(
-                    "the destination was served without {}, so more people could read the events there; copy to a new store",
-                    limit.setting()
-                )
-                .into()),
-                None => Ok(()),
-            }
-        })
     }
 }
 

@@ -83,6 +83,30 @@ pub async fn is_same_store(source: &Store, target: &Store) -> esker_coord_runtim
     Ok(stored_secret(source, &name).await? == Some(mark))
 }
 
+/// Where a copy saves its position in the source's change log.
+enum Checkpoint {
+    /// In the source's log, under this name, which has the destination's epoch.
+    InSource(String),
+    /// In this blob of the destination, because the source is a backup.
+    InTarget(String),
+}
+
+impl Checkpoint {
+    /// Records the position at which the next copy continues. `is_end` is true if the whole log is copied.
+    async fn save(&self, transfer: &Transfer, position: LogPosition, is_end: bool) -> Result {
+        match self {
+            Self::InSource(name) => transfer.source.store.log().save(name.clone(), position).await?,
+            Self::InTarget(blob) => {
+                // Each temporary copy of a backup skips a range of unused offsets (DB-23), so the next one's log ends at
+                // a different offset. `i64::MAX` stands for the end, and `begin` lowers it to the actual end.
+                let offset = if is_end { i64::MAX } else { position.offset() };
+                transfer.target.save_blob(blob, &offset).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
 /// A copy in progress. It continues where an earlier one between the same stores has stopped.
 pub struct StoreCopy {
     transfer: Transfer,
@@ -90,10 +114,7 @@ pub struct StoreCopy {
     copiers: Vec<Box<dyn Copier>>,
     /// True if the queues, streams, schedules, secrets and locks of applications are copied too.
     takes_apps: bool,
-    /// The name under which the source keeps the copy's position.
-    consumer: String,
-    /// The blob in which the destination keeps the offset instead, for a backup.
-    offset_blob: Option<String>,
+    checkpoint: Checkpoint,
     /// Reads the source's change log from the saved position on.
     tail: LogTail,
     /// Signals that the source may have new records of the settings.
@@ -119,23 +140,23 @@ impl StoreCopy {
         let end = log.end().await?;
         let target_end = target.store.log().end().await?;
 
-        // The source keeps the position of the previous copy under a name with the destination's epoch. For a backup,
-        // the destination keeps it in a blob instead.
-
-        let consumer = format!("copy to {:016x}", target_end.epoch());
-        let mut saved_position = log.position_of(consumer.clone()).await?;
+        let name_in_source = format!("copy to {:016x}", target_end.epoch());
+        let mut saved_position = log.position_of(name_in_source.clone()).await?;
         let start = LogPosition::start(end.epoch(), end.offset());
-        // This number tells the source from others that were copied into the same destination.
-        let mut source_id = end.epoch();
-        let mut offset_blob = None;
-        if let CopySource::Backup(hash) = kind {
-            let blob = format!("{}offset.{hash:016x}", Transfer::BLOBS);
-            if let Some(offset) = target.blob::<i64>(&blob).await? {
-                saved_position = Some(saved_position.unwrap_or(start).at(offset.min(end.offset())));
+        // `source_id` tells the source from others that were copied into the same destination.
+        let (source_id, checkpoint) = match kind {
+            CopySource::Relay | CopySource::JobDatabase(_) => {
+                (end.epoch(), Checkpoint::InSource(name_in_source))
             }
-            source_id = hash;
-            offset_blob = Some(blob);
-        }
+            CopySource::Backup(hash) => {
+                let blob = format!("{}offset.{hash:016x}", Transfer::BLOBS);
+                if let Some(offset) = target.blob::<i64>(&blob).await? {
+                    saved_position = Some(saved_position.unwrap_or(start).at(offset.min(end.offset())));
+                }
+                (hash, Checkpoint::InTarget(blob))
+            }
+        };
+        let is_first_copy = saved_position.is_none();
 
         let first_offset_blob = format!("{}from.{source_id:016x}", Transfer::BLOBS);
         let limits = PageLimits {
@@ -151,8 +172,7 @@ impl StoreCopy {
                 .filter_map(|part| part.copier())
                 .collect(),
             takes_apps,
-            consumer,
-            offset_blob,
+            checkpoint,
             tail: LogTail::new(Arc::clone(&source.store), saved_position).with_limits(limits),
             settings_wakes: source.stream.listen().await?,
             transfer: Transfer {
@@ -172,7 +192,7 @@ impl StoreCopy {
 
         // A first copy reads only the events that the source still has, and no earlier removals. If the destination is
         // an older copy of the same relay, it would therefore keep the events that the source has deleted since.
-        if saved_position.is_none()
+        if is_first_copy
             && target.store.stats().await?.events > 0
             && copy.transfer.has_same_key().await? == Some(true)
         {
@@ -181,11 +201,10 @@ impl StoreCopy {
         copy.check().await?;
 
         // The checks have passed, so a first copy records where it begins in both logs.
-        if saved_position.is_none() {
+        if is_first_copy {
             target.save_blob(&first_offset_blob, &target_end.offset()).await?;
             copy.transfer.first_offset = target_end.offset();
-
-            copy.save(start, false).await?;
+            copy.checkpoint.save(&copy.transfer, start, false).await?;
         }
 
         if kind == CopySource::Relay {
@@ -194,18 +213,6 @@ impl StoreCopy {
             source.signer().await?;
         }
         Ok(copy)
-    }
-
-    /// Records the position at which the next copy continues. `is_end` is true if the whole log is copied.
-    async fn save(&mut self, position: LogPosition, is_end: bool) -> Result {
-        let Transfer { source, target, .. } = &self.transfer;
-        if let Some(blob) = &self.offset_blob {
-            // Each temporary copy of a backup skips a range of unused offsets (DB-23), so the next one's log ends at a
-            // different offset. `i64::MAX` stands for the end, and `begin` lowers it to the actual end.
-            let offset = if is_end { i64::MAX } else { position.offset() };
-            return Ok(target.save_blob(blob, &offset).await?);
-        }
-        Ok(source.store.log().save(self.consumer.clone(), position).await?)
     }
 
     /// Fails if any part cannot be copied.
@@ -236,7 +243,8 @@ impl StoreCopy {
         }
 
         if let Some(next) = self.tail.position().filter(|next| before != Some(*next)) {
-            self.save(next, self.tail.is_at_end()).await?;
+            let is_end = self.tail.is_at_end();
+            self.checkpoint.save(&self.transfer, next, is_end).await?;
         }
         Ok(self.tail.is_at_end())
     }
@@ -310,18 +318,18 @@ impl StoreCopy {
                     events.push(accepted.event);
                 }
                 Change::Removed(removal) => {
-                    self.store(take(&mut events)).await?;
+                    self.insert(take(&mut events)).await?;
                     removed.push(removal.id);
                 }
             }
         }
 
         self.remove(removed).await?;
-        self.store(events).await
+        self.insert(events).await
     }
 
     /// Inserts events into the destination, and counts them as copied or refused.
-    async fn store(&mut self, events: Vec<Arc<Event>>) -> Result {
+    async fn insert(&mut self, events: Vec<Arc<Event>>) -> Result {
         if events.is_empty() {
             return Ok(());
         }

@@ -48,7 +48,7 @@ impl Copier for VanishProgress {
             if let Some(offset) = transfer.source.blob(PROGRESS).await? {
                 transfer
                     .target
-                    .save_blob(PROGRESS, &transfer.translate(offset).await?)
+                    .save_blob(PROGRESS, &transfer.translate_offset(offset).await?)
                     .await?;
             }
             Ok(())

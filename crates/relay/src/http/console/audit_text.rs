@@ -9,14 +9,14 @@ use crate::{
         people::People,
         queries::DISMISSED,
     },
-    settings::{HistoryEntry, METHODS, Subject, Value, author},
+    settings::{AppliedChange, METHODS, Subject, Value, author},
     text::{duration, excerpt},
 };
 
 /// The changes of an action, grouped by what they did.
-pub(super) fn groups<'m>(action: &[&'m HistoryEntry]) -> Vec<Vec<&'m HistoryEntry>> {
-    let group_key = |record: &HistoryEntry| (noun(record), record.verb());
-    let mut groups: Vec<Vec<&HistoryEntry>> = Vec::new();
+pub(super) fn groups<'m>(action: &[&'m AppliedChange]) -> Vec<Vec<&'m AppliedChange>> {
+    let group_key = |record: &AppliedChange| (noun(record), record.verb());
+    let mut groups: Vec<Vec<&AppliedChange>> = Vec::new();
     for &record in action {
         match groups
             .iter_mut()
@@ -31,7 +31,7 @@ pub(super) fn groups<'m>(action: &[&'m HistoryEntry]) -> Vec<Vec<&'m HistoryEntr
 
 /// Describes an action in a sentence that names the operator. `Subject::Removal` records events that the relay has
 /// removed by itself, so that sentence names the relay.
-pub(super) fn sentence(people: &People, action: &[&HistoryEntry]) -> Markup {
+pub(super) fn sentence(people: &People, action: &[&AppliedChange]) -> Markup {
     let groups = groups(action);
     html! {
         @if action[0].change.subject == Subject::Removal { "The relay " } @else { (people.operator(action[0].by)) " " }
@@ -43,12 +43,12 @@ pub(super) fn sentence(people: &People, action: &[&HistoryEntry]) -> Markup {
 }
 
 /// Describes a single change.
-pub(super) fn describe_change(people: &People, record: &HistoryEntry) -> Markup {
+pub(super) fn describe_change(people: &People, record: &AppliedChange) -> Markup {
     clause(people, &[record], true)
 }
 
 /// Describes a group of changes, with their reason if they share one. `is_alone` is true if the sentence has no other clause.
-fn clause(people: &People, group: &[&HistoryEntry], is_alone: bool) -> Markup {
+fn clause(people: &People, group: &[&AppliedChange], is_alone: bool) -> Markup {
     let first = group[0];
     let count = group.len() as u64;
     let subject = first.change.subject;
@@ -58,7 +58,7 @@ fn clause(people: &People, group: &[&HistoryEntry], is_alone: bool) -> Markup {
         .as_ref()
         .filter(|_| group.iter().all(|record| record.change.value == *value));
 
-    let is_dismissal = |record: &&HistoryEntry| matches!(&record.change.value, Some(Value::Allowed(reason)) if reason.starts_with(DISMISSED));
+    let is_dismissal = |record: &&AppliedChange| matches!(&record.change.value, Some(Value::Allowed(reason)) if reason.starts_with(DISMISSED));
     if subject == Subject::Event && group.iter().all(is_dismissal) {
         return html! { "dismissed " a href={ "/admin/event/" (first.change.entry) } { (counted(count, "report")) } };
     }
@@ -78,7 +78,7 @@ fn clause(people: &People, group: &[&HistoryEntry], is_alone: bool) -> Markup {
 }
 
 /// The type of a change's entry. A file is banned like an event.
-fn noun(record: &HistoryEntry) -> &'static str {
+fn noun(record: &AppliedChange) -> &'static str {
     match record.change.subject {
         Subject::Event if record.files > 0 => "file",
         subject => subject.name(),
@@ -86,7 +86,7 @@ fn noun(record: &HistoryEntry) -> &'static str {
 }
 
 /// The entry of a change, as it follows the verb.
-fn object(people: &People, record: &HistoryEntry) -> Markup {
+fn object(people: &People, record: &AppliedChange) -> Markup {
     let subject = record.change.subject;
     let entry = &*record.change.entry;
     if subject == Subject::Removal {
@@ -109,6 +109,6 @@ fn object(people: &People, record: &HistoryEntry) -> Markup {
             _ => { "the " (noun(record)) " " },
         }
         (link(people, subject, entry))
-        @if let Some(end) = record.new_end { " for " (duration((end - record.at).max(0))) }
+        @if let Some(end) = record.membership_end { " for " (duration((end - record.at).max(0))) }
     }
 }

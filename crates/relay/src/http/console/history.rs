@@ -14,7 +14,7 @@ use crate::{
     http::html::ago,
     services::moderation,
     services::retention::Timeline,
-    settings::{CaseState, Effect, HistoryEntry, Subject, author, key_of},
+    settings::{AppliedChange, CaseState, Effect, Subject, author, key_of},
     text::{duration, events_and_files},
 };
 
@@ -28,7 +28,7 @@ const EXAMPLES: usize = 3;
 
 /// `GET /admin/changes`: the actions, newest first.
 pub(super) async fn page(console: Console) -> Page {
-    let records: Vec<&HistoryEntry> = console.settings.stored.history.iter().collect();
+    let records: Vec<&AppliedChange> = console.settings.stored.history.iter().collect();
     let actions: Vec<_> = records
         .chunk_by(|one, next| one.action == next.action)
         .rev()
@@ -50,7 +50,7 @@ pub(super) async fn notice(console: &Console, action: i64) -> Result<Markup, Fai
 /// the entry, or if the page's notice already describes it.
 pub(super) async fn decision(console: &Console, subject: Subject, entry: &str) -> Result<Markup, Failed> {
     let latest = console.settings.stored.history.latest(subject, entry);
-    let is_told = |record: &HistoryEntry| console.parameter(super::frame::DONE) == record.action.to_string();
+    let is_told = |record: &AppliedChange| console.parameter(super::frame::DONE) == record.action.to_string();
     let Some(record) = latest.filter(|record| record.change.value.is_some() && !is_told(record)) else {
         return Ok(html! {});
     };
@@ -66,7 +66,7 @@ pub(super) async fn decision(console: &Console, subject: Subject, entry: &str) -
 }
 
 /// The people whose names a change's description needs: the person it is about, and the operator who made it.
-fn people_in(record: &HistoryEntry) -> impl Iterator<Item = PublicKey> {
+fn people_in(record: &AppliedChange) -> impl Iterator<Item = PublicKey> {
     let is_about_key = matches!(record.change.subject, Subject::Author | Subject::Right);
     let holder = record.change.entry.split(' ').next().filter(|_| is_about_key);
     holder
@@ -79,7 +79,7 @@ fn people_in(record: &HistoryEntry) -> impl Iterator<Item = PublicKey> {
 /// restored.
 async fn describe(
     console: &Console,
-    actions: &[&[&HistoryEntry]],
+    actions: &[&[&AppliedChange]],
     in_full: bool,
 ) -> Result<Vec<Markup>, Failed> {
     let queries = console.queries();
@@ -92,7 +92,7 @@ async fn describe(
     let timeline = Timeline::read(&console.site.node).await?;
 
     // When the hidden events and files of a change will be deleted, if they are still there.
-    let deleted_at = |record: &HistoryEntry| {
+    let deleted_at = |record: &AppliedChange| {
         let CaseState::Since(since) = settings.case_state(record.number) else {
             return None;
         };
@@ -136,14 +136,14 @@ async fn describe(
     }
     let people = queries.people(keys).await?;
 
-    let item = |(action, examples): (&&[&HistoryEntry], Vec<Event>)| {
+    let item = |(action, examples): (&&[&AppliedChange], Vec<Event>)| {
         // The action's cases that can still be restored, each with the time of its deletion.
         let held: Vec<_> = action
             .iter()
             .filter_map(|record| Some((record.number, deleted_at(record)?)))
             .collect();
         // True for a ban in force that has hidden events or files. If no case is held, those are deleted.
-        let is_lost = |record: &&HistoryEntry| {
+        let is_lost = |record: &&AppliedChange| {
             settings.stored.bans.contains_key(&record.number) && (record.events > Some(0) || record.files > 0)
         };
         let things: u64 = action
@@ -191,10 +191,10 @@ async fn describe(
 }
 
 /// The button for those changes of an action that the operator can undo.
-fn undo(console: &Console, action: &[&HistoryEntry]) -> Markup {
+fn undo(console: &Console, action: &[&AppliedChange]) -> Markup {
     let settings = &console.settings;
     // The operator needs the right to make the change that reverses this one, which comes first in `undoing`.
-    let may = |record: &HistoryEntry| {
+    let may = |record: &AppliedChange| {
         settings
             .check_permission(
                 console.by,
@@ -210,7 +210,7 @@ fn undo(console: &Console, action: &[&HistoryEntry]) -> Markup {
 
     // The *spared* changes are still in effect, but the button does not undo them. The next page tells the operator
     // their number.
-    let is_in = |list: &[&HistoryEntry], record: &HistoryEntry| {
+    let is_in = |list: &[&AppliedChange], record: &AppliedChange| {
         list.binary_search_by_key(&record.number, |own| own.number)
             .is_ok()
     };
@@ -229,7 +229,7 @@ fn undo(console: &Console, action: &[&HistoryEntry]) -> Markup {
 }
 
 /// Says how many events and files an action has hidden, restored or deleted.
-fn outcome(action: &[&HistoryEntry]) -> String {
+fn outcome(action: &[&AppliedChange]) -> String {
     type EffectTest = fn(Effect) -> bool;
     // Each effect has its word for finished work, its word for work in progress, and its test.
     let effects: [(&str, &str, EffectTest); 3] = [

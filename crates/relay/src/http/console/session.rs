@@ -93,7 +93,7 @@ async fn signer(
     // The operator may have signed out, lost a role or replaced the secret on another node a moment ago.
     node.read_changes().await?;
 
-    let rotated_at = node.settings().stored.sessions_rotated_at;
+    let rotated_at = node.settings().stored.session_rotation;
     let mut known = session_key.lock().await;
     if let Some((_, signer)) = known.as_ref().filter(|(loaded, _)| *loaded == rotated_at) {
         return Ok(signer.clone());

@@ -23,7 +23,8 @@ use tokio::time::Instant;
 use super::{Session, SessionState, admission::Admitted, filters, queries::PendingRead};
 use crate::settings::{has, may_gain_by_auth};
 
-/// The private events that an anonymous client's subscription has yet to get.
+/// The progress of a subscription that is answered in two parts. The client's `AUTH` advances `stage`, and the query
+/// advances `public`, in either order. The successor starts when the first is `Admitted` and the second is past `Reading`.
 pub(super) struct PrivatePart {
     stage: PrivateStage,
     public: PublicPart,
@@ -66,8 +67,19 @@ pub(super) enum AuthWait {
 /// What an `EOSE` tells the client.
 #[derive(Clone, Copy)]
 struct Hint {
+    /// True if authenticating with another key would reveal more.
     needs_key: bool,
     completeness: Option<Completeness>,
+}
+
+impl Hint {
+    /// The hint for a client that has got only the public events.
+    fn before_auth(completeness: Option<Completeness>) -> Self {
+        Self {
+            needs_key: true,
+            completeness,
+        }
+    }
 }
 
 impl Session {
@@ -96,7 +108,7 @@ impl Session {
         let Some(part) = part else {
             drop(state);
             let needs_key = self.needs_key(query.filters());
-            return self.answer_with_eose(
+            return self.challenge_and_send_eose(
                 subscription,
                 Hint {
                     needs_key,
@@ -109,24 +121,18 @@ impl Session {
             // The public events have ended, and the client has no key yet.
             (PrivateStage::Anonymous(_), _) => {
                 self.client.send_challenge(&self.outbound);
-                if self.waits_for_auth(auth_wait) {
+                if self.begin_auth_wait(auth_wait) {
                     part.public = PublicPart::EoseWithheld(completeness);
                 } else {
                     part.public = PublicPart::EoseSent;
-                    self.send_eose(
-                        subscription,
-                        Hint {
-                            needs_key: true,
-                            completeness,
-                        },
-                    );
+                    self.send_eose(subscription, Hint::before_auth(completeness));
                 }
             }
 
             // The public events have ended after an `AUTH`, so the private ones come before the `EOSE`.
             (PrivateStage::Admitting | PrivateStage::Admitted(_), _) => {
                 part.public = PublicPart::EoseWithheld(completeness);
-                self.read_private_part(&mut state, subscription.id());
+                self.start_successor_if_ready(&mut state, subscription.id());
             }
 
             // The private events have ended, and one `EOSE` closes both parts.
@@ -134,7 +140,7 @@ impl Session {
                 // The two parts stop at different times, so no single `until` continues both.
                 let is_finished = [public, completeness] == [Some(Completeness::Finish); 2];
                 let completeness = is_finished.then_some(Completeness::Finish);
-                self.answer_with_eose(
+                self.challenge_and_send_eose(
                     subscription,
                     Hint {
                         needs_key,
@@ -156,7 +162,7 @@ impl Session {
     }
 
     /// Sends `EOSE`. If the request needs a key, the challenge comes first (RELAY-207, 215).
-    fn answer_with_eose(&self, subscription: &Subscription, hint: Hint) {
+    fn challenge_and_send_eose(&self, subscription: &Subscription, hint: Hint) {
         // Without `eose_hints`, a client that has a key is not challenged again. NDK answers each challenge by
         // repeating its requests, which never ends if one of them asks for other people's private events.
         if hint.needs_key && (self.relay.node.settings().rules.eose_hints || !self.client.has_key()) {
@@ -184,7 +190,7 @@ impl Session {
     }
 
     /// Begins the connection's wait if it has had none. Returns `false` if the wait is over.
-    fn waits_for_auth(&self, wait: &mut AuthWait) -> bool {
+    fn begin_auth_wait(&self, wait: &mut AuthWait) -> bool {
         if matches!(wait, AuthWait::Unused) {
             let millis = self.relay.node.settings().rules.auth_wait_ms;
             *wait = AuthWait::Until(Instant::now() + Duration::from_millis(millis.into()));
@@ -194,7 +200,7 @@ impl Session {
 
     /// Sends each withheld `EOSE` if the wait for an `AUTH` has run out. Otherwise returns the end of the wait, if
     /// there is one.
-    pub(super) fn check_auth_wait(&self, state: &mut SessionState) -> Option<Instant> {
+    pub(super) fn expire_auth_wait(&self, state: &mut SessionState) -> Option<Instant> {
         let AuthWait::Until(end) = state.auth_wait else {
             return None;
         };
@@ -209,13 +215,7 @@ impl Session {
                     (&part.stage, part.public)
             {
                 part.public = PublicPart::EoseSent;
-                self.send_eose(
-                    &open.subscription,
-                    Hint {
-                        needs_key: true,
-                        completeness,
-                    },
-                );
+                self.send_eose(&open.subscription, Hint::before_auth(completeness));
             }
         }
         None
@@ -257,13 +257,13 @@ impl Session {
             let open = state.open.get_mut(subscription.id());
             if let Some(part) = open.and_then(|open| open.private_part.as_mut()) {
                 part.stage = PrivateStage::Admitted(filters.into());
-                self.read_private_part(&mut state, subscription.id());
+                self.start_successor_if_ready(&mut state, subscription.id());
             }
         }
     }
 
     /// Hands a subscription to its successor, once its filters are admitted and its public events are sent.
-    fn read_private_part(&self, state: &mut SessionState, id: &str) {
+    fn start_successor_if_ready(&self, state: &mut SessionState, id: &str) {
         let part = state.open.get_mut(id).and_then(|open| open.private_part.as_mut());
         let Some(part) = part.filter(|part| !matches!(part.public, PublicPart::Reading)) else {
             return;
@@ -281,8 +281,9 @@ impl Session {
 
         // No permit limits this registration, because a subscription gets at most one successor in this way.
         let successor = Subscription::new(id, Arc::clone(&self.outbound));
-        let first = state.open.remove(id);
-        let (mut open, ready) = self.register(successor, &filters, filters::bytes(&filters), first, None);
+        let predecessor = state.open.remove(id);
+        let (mut open, ready) =
+            self.register(successor, &filters, filters::bytes(&filters), predecessor, None);
         open.private_part = Some(part);
 
         // The successor gets the live events of the whole filters, but its query reads only the private kinds.

@@ -12,7 +12,7 @@
 
 mod matches;
 
-use esker_events_api::{Error, Query, Reconcile};
+use esker_events_api::{Error, PageLimits, Query, Reconcile};
 use esker_live::Charge;
 use esker_nostr::{
     Filter, RelayMessage, hex,
@@ -33,8 +33,8 @@ const ROOM_EVENTS_MAX: usize = 2_000;
 pub(super) struct OpenReconciliation {
     /// Distinguishes the reconciliation from earlier and later ones with the same id.
     number: u64,
-    /// The number of events that the reconciliation has found so far.
-    events: usize,
+    /// The events that the reconciliation has found so far.
+    event_count: usize,
     /// The reconciliation, while it waits for the client's next message.
     parked: Option<Box<Reconciliation>>,
 }
@@ -76,6 +76,29 @@ enum CoveredEvents {
     Matches(Box<Matches>),
 }
 
+impl CoveredEvents {
+    fn of(filters: Vec<Filter>, limits: PageLimits) -> Self {
+        // The store's sums suffice for a single filter with no condition but a time range. `reader` does not count as a
+        // condition, because the sums omit all private events, even the client's own (RELAY-11).
+        let time_range = match &filters[..] {
+            [filter] => Reconcile::time_range(&Filter {
+                reader: None,
+                ..filter.clone()
+            }),
+            _ => None,
+        };
+        let query = Query::new(filters).with_limits(limits);
+        match time_range {
+            Some((since, until)) => Self::TimeRange {
+                since,
+                until,
+                query: Box::new(query),
+            },
+            None => Self::Matches(Box::new(Matches::new(query))),
+        }
+    }
+}
+
 /// The reason why a reconciliation ends.
 enum ReconciliationError {
     /// The client has closed or replaced the reconciliation.
@@ -108,22 +131,9 @@ impl Session {
             self.client.ensure_challenged(&self.outbound);
         }
 
-        // The store's sums suffice for a single filter with no condition but a time range. `reader` does not count as a
-        // condition, because the sums omit all private events, even the client's own (RELAY-11).
-        let time_range = match &filters[..] {
-            [filter] => Reconcile::time_range(&Filter {
-                reader: None,
-                ..filter.clone()
-            }),
-            _ => None,
-        };
         let message = decode(message);
         let filter_bytes = filters::bytes(&filters);
-        let query = Box::new(Query::new(filters).with_limits(self.page_limits()));
-        let events = match time_range {
-            Some((since, until)) => CoveredEvents::TimeRange { since, until, query },
-            None => CoveredEvents::Matches(Box::new(Matches::new(*query))),
-        };
+        let events = CoveredEvents::of(filters, self.page_limits());
 
         let mut reconciliation = Box::new(Reconciliation {
             id: id.into(),
@@ -156,7 +166,7 @@ impl Session {
             reconciliation.number = state.reconciliations_begun;
             let open = OpenReconciliation {
                 number: reconciliation.number,
-                events: 0,
+                event_count: 0,
                 parked: None,
             };
             state.reconciliations.insert(id.into(), open);
@@ -285,9 +295,9 @@ impl Session {
         let mut state = self.lock();
         let open = state.reconciliations.get_mut(&reconciliation.id);
         let open = open.filter(|open| open.number == reconciliation.number);
-        open.ok_or(ReconciliationError::Closed)?.events = events;
+        open.ok_or(ReconciliationError::Closed)?.event_count = events;
 
-        let total: usize = state.reconciliations.values().map(|open| open.events).sum();
+        let total: usize = state.reconciliations.values().map(|open| open.event_count).sum();
         let max = self.relay.limits.reconciliation_events;
         if total > max {
             return Err(ReconciliationError::TooLarge(max));
@@ -309,7 +319,7 @@ impl Session {
     }
 
     /// Ends a reconciliation with `NEG-ERR`, unless the client has closed or replaced it meanwhile.
-    fn end_reconciliation(&self, reconciliation: &Reconciliation, refusal: &ReconciliationError) {
+    fn end_reconciliation(&self, reconciliation: &Reconciliation, cause: &ReconciliationError) {
         let id = &reconciliation.id;
         {
             let mut state = self.lock();
@@ -323,7 +333,7 @@ impl Session {
             state.reconciliations.remove(id);
         }
 
-        match refusal {
+        match cause {
             ReconciliationError::Closed => {}
             ReconciliationError::TooLarge(max) => {
                 let reason = PrefixedReason::blocked(format!(

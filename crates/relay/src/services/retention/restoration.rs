@@ -155,7 +155,7 @@ async fn restore(node: &Node, ids: &[EventId]) -> Result<u64, Error> {
         for held in quarantine.find(targets).await? {
             if let Some(ban) = held.event().and_then(|event| node.settings().ban_hiding(&event)) {
                 // The ban's case gets another event, so the time in which it can be undone starts again.
-                crate::services::moderation::renew(node, ban)
+                crate::services::moderation::restart_undo_period(node, ban)
                     .await
                     .map_err(engine_error)?;
                 quarantine.release(vec![held.id], Destination::Case(ban)).await?;
