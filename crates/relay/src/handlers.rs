@@ -160,7 +160,7 @@ impl Handlers {
     ) -> Result<Vec<Handled>, HandlerError> {
         // Ask now whether the disk is full. The node caches the answer, and handlers read it with `Node::was_full`.
         // Inside the turn, asking the store could wait for that same turn.
-        self.node.is_full().await;
+        self.node.refresh_is_full().await;
 
         let mut turn = self.begin(Some(handler)).await?;
         let decisions = self.handle(handler, &mut turn, events).await?;

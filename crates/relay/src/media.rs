@@ -1,11 +1,11 @@
 //! Pictures and files (Blossom, RELAY-140 to 149).
 //!
 //! - `catalog.rs` has the files' records in the store, and `storage.rs` their bytes. `cache.rs` keeps small files in memory.
-//! - `routes.rs` dispatches the requests, and `upload.rs` and `download.rs` answer the two main ones. `token.rs` authenticates
-//!   the client, and `types.rs` decides what a browser may show.
+//! - `routes.rs` dispatches the requests to `upload.rs`, `download.rs`, `listing.rs` and `report.rs`.
+//!   `token.rs` authenticates the client, and `types.rs` decides what a browser may show.
 //! - An upload passes `upload_request.rs` (headers), `reservation.rs` (quotas), `spooling.rs` (body) and, for `/media`, `cleaning.rs`.
 //! - `maintenance.rs` removes bytes that nothing refers to, and the files of bans that can no longer be undone.
-//!   `heartbeat.rs` tells it which uploads a crash has ended.
+//!   `heartbeat.rs` tells it which uploads a crash has ended. `storage_watch.rs` probes the storage for the health report.
 //! - `part.rs`, `recovery.rs`, `check.rs` and `mirror.rs` handle files in copies, restores, checks and backups.
 //! - `page.rs` is the console's page for files.
 //!
@@ -20,6 +20,7 @@ mod check;
 mod cleaning;
 mod download;
 mod heartbeat;
+mod listing;
 mod maintenance;
 mod mirror;
 mod page;
@@ -28,10 +29,12 @@ mod part;
 mod picture_tests;
 mod recovery;
 mod refusal;
+mod report;
 mod reservation;
 mod routes;
 mod spooling;
 mod storage;
+mod storage_watch;
 mod token;
 mod types;
 mod upload;
@@ -181,7 +184,7 @@ impl Media {
         refusal
     }
 
-    /// Notes a failure to read a file. `maintenance.rs` retries the file, and clears the failure once it is readable.
+    /// Notes a failure to read a file. `storage_watch.rs` retries the file, and clears the failure once it is readable.
     fn failed_to_read(&self, hash: &str, error: &std::io::Error) -> FileRefusal {
         self.unreadable.lock().insert(hash.to_owned());
         self.failed(StorageAction::Read, error)

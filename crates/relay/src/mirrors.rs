@@ -1,26 +1,26 @@
 //! Mirrors: services that keep the store in sync with other relays (RELAY-29).
 //!
-//! Each [`Mirror`] runs a `Synchronisation` on the leader (`task.rs`). Downloads pass the relay's own policies, and
-//! uploads include only what the other relay may read (`screens.rs`). An event that these keep from being transferred
-//! is *declined*. `history.rs` derives further mirrors from the owners' relay lists.
+//! A [`Mirror`] is the configuration of one other relay. [`services`] turns each into a [`MirrorTask`], which syncs on the
+//! leader (`task.rs`), and a [`MirrorHandle`], through which every node reports on it (`panel.rs`).
+//!
+//! Each direction has a *screen*: a test that an event must pass to be transferred (`screens.rs`). Downloads pass the
+//! relay's own policies, and uploads include only what the other relay may read. An event that fails is *declined*.
+//! `history.rs` derives further mirrors from the owners' relay lists.
 
 mod deleted;
 mod history;
 mod panel;
 mod screens;
+mod service;
 mod task;
 mod upload;
 
-use std::sync::{
-    Arc, Weak,
-    atomic::{AtomicBool, Ordering::Relaxed},
-};
+use std::sync::{Arc, Weak, atomic::AtomicBool};
 
 use esker_events_api::Observing;
-use esker_events_sync::{Direction, Phase, Screen, Seen, Status};
+use esker_events_sync::{Direction, Screen, Seen, Status};
 use esker_external::Connector;
 use esker_nostr::{Filter, Keys};
-use esker_support::redact;
 use tokio::sync::watch;
 
 use self::deleted::DeletedCache;
@@ -36,14 +36,9 @@ pub(crate) use self::{
 use crate::{
     node::{Copier, Item, Node, Part},
     policy::{Plugin, Policies},
-    services::{Service, status::Health},
+    services::Service,
     settings::{Settings, is_lasting},
 };
-
-/// The advice in a mirror's status for events that this relay's own rules have declined.
-const RULES_REMEDY: &str = "to copy the declined events, admit their authors with `esker allow`, \
-    fetch a missing room with `esker room move-in`, or change the rule that declined them; \
-    `esker sync` copies strangers' events once, without admitting their authors";
 
 /// Another relay that is kept in sync with this one, for [`Builder::mirror`](crate::Builder::mirror).
 #[derive(Debug, Clone)]
@@ -202,8 +197,8 @@ pub(crate) fn services(
     }
 
     let tasks = MirrorTasks::new(node, policies, connector);
-    let service = |mirror: Mirror| service(node, tasks.of(mirror));
-    let (services, handles) = mirrors.into_iter().map(service).unzip();
+    let service_of = |mirror: Mirror| service::create(node, tasks.of(mirror));
+    let (services, handles) = mirrors.into_iter().map(service_of).unzip();
     (services, MirrorPanel(handles))
 }
 
@@ -266,6 +261,7 @@ impl Part for SyncPositions {
     }
 }
 
+/// All that one mirror needs to run. Its service clones it for each start.
 #[derive(Clone)]
 struct MirrorTask {
     mirror: Mirror,
@@ -281,60 +277,4 @@ struct MirrorTask {
     running: Arc<()>,
     /// True while a pass is due for the declined events, which the settings may accept by now.
     awaits_pass: Arc<AtomicBool>,
-}
-
-/// Creates the service of one mirror, with the text and health that the console shows for it.
-fn service(node: &Arc<Node>, task: MirrorTask) -> (Service, MirrorHandle) {
-    let Mirror { url, direction, .. } = &task.mirror;
-    let handle = MirrorHandle {
-        url: redact::url(url),
-        status: task.status.subscribe(),
-        running: Arc::downgrade(&task.running),
-    };
-    let direction = match direction {
-        Direction::Down => "downloads events",
-        Direction::Up => "uploads events",
-        Direction::Both => "downloads and uploads events",
-    };
-
-    let status = task.status.subscribe();
-    let mirror = task.mirror.clone();
-    let awaits_pass = Arc::clone(&task.awaits_pass);
-    let node = Arc::clone(node);
-    let service = Service::on_leader(format!("mirror {}", handle.url), move |node| {
-        task.clone().keep_in_sync(node)
-    });
-
-    (
-        service.restartable().health(move || {
-            let status = status.borrow();
-            if mirror.is_upload_closed(&node.settings()) {
-                let reason = mirror.upload().closed_reason();
-                return (Health::Failing, format!("sends nothing ({reason}); {}", *status));
-            }
-            if awaits_pass.load(Relaxed) && status.is_up_to_date() {
-                let text = format!("{direction}; a later pass fetches the events of newly followed keys");
-                return (Health::Lagging, text);
-            }
-
-            // The text of a status that is not up to date already includes its own advice.
-            let text = if status.is_up_to_date() && status.declined_events() > 0 {
-                format!("{direction}; {}; {RULES_REMEDY}", *status)
-            } else {
-                format!("{direction}; {}", *status)
-            };
-            (health(&status), text)
-        }),
-        handle,
-    )
-}
-
-fn health(status: &Status) -> Health {
-    let delivers_nothing = status.figures.transferred() == 0 && !status.refused.is_empty();
-    match status.phase {
-        Phase::Interrupted(_) => Health::Failing,
-        _ if status.is_shut_out || delivers_nothing => Health::Failing,
-        _ if status.is_up_to_date() => Health::Working,
-        _ => Health::Lagging,
-    }
 }

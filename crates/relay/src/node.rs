@@ -14,6 +14,7 @@ mod draft;
 mod extensions;
 mod groups;
 pub(crate) mod journal;
+mod membership;
 pub(crate) mod network;
 mod repeats;
 mod restore;
@@ -42,10 +43,9 @@ pub(crate) use self::{
     arrivals::{Arrival, Arrivals, REMEMBERED},
     changes::CHANGES_PER_ACTION,
     draft::SettingsDraft,
-    extensions::{
-        Copier, Extensions, FileFacts, Membership, Part, PartFuture, SettingsDiff, Vanished, ends_membership,
-    },
+    extensions::{Copier, Extensions, FileFacts, Part, PartFuture, Vanished, ends_membership},
     groups::ContactLists,
+    membership::{Membership, SettingsDiff},
     restore::Restore,
     transfer::Transfer,
     visibility::{AdmissionError, Viewer, Visibility, VisibilityRule},
@@ -81,20 +81,20 @@ pub struct Node {
     /// The store keeps old versions by this rule for as long as the node exists.
     _version_rule: Arc<VersionRule>,
     /// Locked while the next snapshot is built. It notifies its receivers once that snapshot is in place.
-    swapped: Mutex<watch::Sender<()>>,
+    swap_lock: Mutex<watch::Sender<()>>,
     /// Each change that an operator makes is an event of this stream, which every node reads from its beginning.
     pub(crate) stream: Stream,
     /// How far this node has read `stream`. Locked while it reads.
-    reading: tokio::sync::Mutex<StreamPosition>,
+    stream_position: tokio::sync::Mutex<StreamPosition>,
     /// Locked while events come back from the quarantine.
-    restoring: tokio::sync::Mutex<()>,
+    restore_lock: tokio::sync::Mutex<()>,
     /// Locked while contact lists are read, so that an older result cannot replace a newer one.
-    resolving: tokio::sync::Mutex<()>,
+    contact_lists_lock: tokio::sync::Mutex<()>,
     /// The single-use tokens, such as sign-in links, that have been used.
     tokens: Mutex<UsedTokens>,
     /// Signs with the relay's own key, which is loaded on first use.
     signer: OnceCell<Signer>,
-    /// The last result of [`is_full`](Self::is_full).
+    /// The last result of [`Self::refresh_is_full`].
     was_full: AtomicBool,
 }
 
@@ -124,10 +124,10 @@ impl Node {
             arrivals: Arc::default(),
             settings,
             _version_rule: version_rule,
-            swapped: Mutex::default(),
-            reading: tokio::sync::Mutex::default(),
-            restoring: tokio::sync::Mutex::default(),
-            resolving: tokio::sync::Mutex::default(),
+            swap_lock: Mutex::default(),
+            stream_position: tokio::sync::Mutex::default(),
+            restore_lock: tokio::sync::Mutex::default(),
+            contact_lists_lock: tokio::sync::Mutex::default(),
             tokens: Mutex::default(),
             signer: OnceCell::new(),
             was_full: AtomicBool::new(false),
@@ -218,7 +218,7 @@ impl Node {
     }
 
     /// Returns `true` if the store has no space for new events, and remembers the result for `was_full`.
-    pub(crate) async fn is_full(&self) -> bool {
+    pub(crate) async fn refresh_is_full(&self) -> bool {
         let is_full = matches!(
             self.store.check_writable().await,
             Err(esker_events_api::Error::DiskFull)
@@ -227,7 +227,7 @@ impl Node {
         is_full
     }
 
-    /// The last result of [`is_full`](Self::is_full), for use within a write turn, where asking the store again could
+    /// The last result of [`Self::refresh_is_full`], for use within a write turn, where asking the store again could
     /// wait for that same turn.
     pub(crate) fn was_full(&self) -> bool {
         self.was_full.load(Relaxed)
@@ -235,8 +235,8 @@ impl Node {
 
     /// Moves events from the quarantine back into the store, and returns how many the store took. It calls
     /// `announce_restoring`, so the last call must have an empty list.
-    pub(crate) async fn restore(&self, ids: Vec<EventId>) -> Result<u64, Error> {
-        let _restoring = self.restoring.lock().await;
+    pub(crate) async fn restore_quarantined(&self, ids: Vec<EventId>) -> Result<u64, Error> {
+        let _restoring = self.restore_lock.lock().await;
         self.announce_restoring(&ids).await?;
         match self.store.quarantine().filter(|_| !ids.is_empty()) {
             Some(quarantine) => Ok(quarantine.release(ids, Destination::Store).await?),
@@ -257,7 +257,7 @@ impl Node {
 
     /// The damaged events that this node's store has skipped: for each, its position in the store's change log and
     /// its first bytes.
-    pub(crate) async fn damaged(&self) -> Result<Vec<(i64, Bytes)>, esker_events_api::Error> {
+    pub(crate) async fn damaged_events(&self) -> Result<Vec<(i64, Bytes)>, esker_events_api::Error> {
         match self.store.quarantine() {
             Some(quarantine) => quarantine.damaged().await,
             None => Ok(Vec::new()),
@@ -276,7 +276,7 @@ impl Node {
 
     /// A receiver that learns of each later snapshot.
     pub(crate) fn swaps(&self) -> watch::Receiver<()> {
-        self.swapped.lock().subscribe()
+        self.swap_lock.lock().subscribe()
     }
 
     /// Returns the first snapshot that passes a test.
@@ -295,7 +295,7 @@ impl Node {
 
     /// Builds the next snapshot aside, and swaps it in if `build` returns `true` for a change. Returns what `build` returned.
     pub(crate) fn swap_settings(&self, build: impl FnOnce(&mut Settings) -> bool) -> bool {
-        let swapped = self.swapped.lock();
+        let swapped = self.swap_lock.lock();
         let mut next = Settings::clone(&self.settings.load());
         let differs = build(&mut next);
         if differs {
@@ -306,7 +306,7 @@ impl Node {
     }
 
     /// Returns the configuration after an edit. The URLs stay, because the store and open connections depend on them.
-    fn edited(settings: &Settings, edit: impl FnOnce(&mut Rules)) -> Rules {
+    fn edited_rules(settings: &Settings, edit: impl FnOnce(&mut Rules)) -> Rules {
         let mut rules = Rules::clone(&settings.given);
         edit(&mut rules);
         rules.info.url.clone_from(&settings.rules.info.url);

@@ -1,6 +1,7 @@
 //! Rooms, as the commands of the program `esker` see and change them. `creation.rs` makes rooms for existing events.
 
 mod creation;
+mod fetching;
 
 use std::sync::Arc;
 

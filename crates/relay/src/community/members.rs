@@ -77,11 +77,11 @@ impl Membership for Members {
         [color, order]: [Option<String>; 2],
     ) -> Vec<Record> {
         let role = role.entry.clone();
-        let looks = InviteRecord::RoleStyle { role, color, order };
+        let styling = InviteRecord::RoleStyle { role, color, order };
         settings
             .rules
             .has_members
-            .then(|| looks.into())
+            .then(|| styling.into())
             .into_iter()
             .collect()
     }

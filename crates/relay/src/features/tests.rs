@@ -169,7 +169,9 @@ fn relay_94_hooks_learn_of_restored_events_in_linear_work() {
             );
             node.save_blob("relay.hooks", &json!({ "bot": 0 })).await.unwrap();
             for slice in 0..slices {
-                node.restore(vec![EventId([slice; 32]); 125]).await.unwrap();
+                node.restore_quarantined(vec![EventId([slice; 32]); 125])
+                    .await
+                    .unwrap();
             }
             let mut sizes = Vec::new();
             for name in [

@@ -224,7 +224,7 @@ pub(crate) async fn deadline(node: &Node, since: i64) -> Result<String, Error> {
 
 /// Reports the corrupt events and records that this node has come across.
 async fn damage(node: &Node) -> Result<Finding, Error> {
-    let events = node.damaged().await?.len() as u64;
+    let events = node.damaged_events().await?.len() as u64;
     let problem = |found: &str| Level::Problem.of("damage", found).remedy("run `esker check`");
     // An unreadable record of the settings or the rooms may have revoked access, so the relay denies that access.
     let finding = if node.extensions.parts.iter().any(|part| part.is_damaged(node)) {

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     net::socket::Socket,
     net::transport::websocket::{
-        self, Deflating, WebSocketOptions,
+        self, ClientCompressor, WebSocketOptions,
         handshake::{Handshake, HandshakeError},
     },
     protocol::connection,
@@ -34,7 +34,8 @@ pub(super) fn websocket(site: &Arc<Site>, peer: &Peer, request: &mut Request) ->
         Ok(handshake) => {
             let upgrade = hyper::upgrade::on(request);
             let agreed = handshake.deflate.as_ref();
-            let deflate = agreed.map(|(agreement, _)| Deflating::new(Arc::clone(&site.deflate), *agreement));
+            let deflate =
+                agreed.map(|(agreement, _)| ClientCompressor::new(Arc::clone(&site.deflate), *agreement));
             tokio::spawn(serve(Arc::clone(site), peer.clone(), upgrade, deflate));
             switching_protocols(handshake)
         }
@@ -55,7 +56,7 @@ pub(super) fn websocket(site: &Arc<Site>, peer: &Peer, request: &mut Request) ->
 
 /// Takes the socket back from hyper once the response is sent, which frees the HTTP connection's state. Then
 /// serves the WebSocket until it ends.
-async fn serve(site: Arc<Site>, peer: Peer, upgrade: OnUpgrade, deflate: Option<Deflating>) {
+async fn serve(site: Arc<Site>, peer: Peer, upgrade: OnUpgrade, deflate: Option<ClientCompressor>) {
     let Ok(upgraded) = upgrade.await else { return };
     let Ok(parts) = upgraded.downcast::<TokioIo<Socket>>() else {
         unreachable!("the socket is what this server gave to hyper");

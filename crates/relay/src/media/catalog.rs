@@ -1,12 +1,12 @@
-//! The metadata of uploaded files (RELAY-143). Each change takes one write turn.
+//! The metadata of uploaded files (RELAY-143). This file reads it, and a [`CatalogEdit`] changes it.
 //! The records are JSON blobs:
 //!
 //! | name | content |
 //! |---|---|
 //! | `media.file.HASH` | a [`File`] |
 //! | `media.owner.KEY` | the [`OwnedFile`] files of an author, oldest first |
-//! | `media.deleted.DIGEST` | a [`tombstone`]: the time of an upload that was deleted |
-//! | `media.lost.DIGEST` | a [`loss`]: `true` for an upload that `check --set-aside` gave up |
+//! | `media.deleted.DIGEST` | a [tombstone](tombstone_name): the time of an upload that was deleted |
+//! | `media.lost.DIGEST` | a [loss](loss_name): `true` for an upload that `check --set-aside` gave up |
 //! | `media.usage` | the [`Usage`] |
 //! | `media.loose` | the [`Unreferenced`] bytes |
 //!
@@ -18,14 +18,16 @@
 //!   removed. So a crash leaves no bytes behind, and nobody has to list the storage.
 //! - The owners' lists and the usage are derived from the files' records, and change in the same commit.
 
+mod edit;
+
 use std::collections::BTreeMap;
 
-use esker_events::{Turn, TurnError};
 use esker_events_api::{Error, EventStore};
 use esker_nostr::hex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sha2::{Digest as _, Sha256};
 
+pub(super) use self::edit::{CatalogEdit, disown_all, save};
 use crate::{node::Node, settings::Target};
 
 // The names of the records in the table above, or the prefixes of those names. `ALL` is the prefix of every record.
@@ -36,11 +38,6 @@ pub(super) const TOMBSTONES: &str = "media.deleted.";
 const LOSSES: &str = "media.lost.";
 pub(super) const USAGE: &str = "media.usage";
 pub(super) const UNREFERENCED: &str = "media.loose";
-
-/// The number of latest uploads that the console lists.
-const LATEST: usize = 30;
-
-const FILES_PER_TURN: usize = 100;
 
 /// The record of a stored file. The file's SHA-256 is part of the record's name.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -114,13 +111,13 @@ pub(super) struct Reservation {
 
 /// Returns the name of a *tombstone*, which records that an owner's upload was deleted, so that no backup brings it
 /// back. The name reveals neither the hash nor the owner, because it outlives a request to vanish.
-pub(super) fn tombstone(hash: &str, owner: &str) -> String {
+pub(super) fn tombstone_name(hash: &str, owner: &str) -> String {
     format!("{TOMBSTONES}{}", digest(hash, owner))
 }
 
 /// The name of the record that an owner's file was lost by accident, and may come back. The owner is `None` if the
 /// file's record was unreadable.
-pub(super) fn loss(hash: &str, owner: Option<&str>) -> String {
+pub(super) fn loss_name(hash: &str, owner: Option<&str>) -> String {
     format!("{LOSSES}{}", digest(hash, owner.unwrap_or_default()))
 }
 
@@ -149,7 +146,7 @@ pub(super) async fn is_current(node: &Node, hash: &str, read: &File) -> Result<b
 }
 
 /// Counts the files that a ban would hide: those that only this author owns, or the one whose hash is this id.
-pub(super) async fn count(node: &Node, target: Target) -> Result<u64, Error> {
+pub(super) async fn count_hidden_by_ban(node: &Node, target: Target) -> Result<u64, Error> {
     Ok(match target {
         Target::Author(key) => {
             let mut count = 0;
@@ -220,187 +217,4 @@ impl<'s> Records<'s> {
         self.after.clone_from(last);
         Ok(Some(page))
     }
-}
-
-/// A transaction over the records. Dropping it rolls it back.
-pub(super) struct CatalogEdit<'n> {
-    turn: Turn<'n>,
-    pub(super) usage: Usage,
-    pub(super) unreferenced: Unreferenced,
-    /// The owners' lists that it has read. The commit writes them back.
-    owners: BTreeMap<String, Vec<OwnedFile>>,
-    /// True once a file's record has changed, so that the commit must also write the usage and the owners' lists.
-    changes_files: bool,
-    /// False if the files that it removes were lost by accident, so that a recovery may bring them back.
-    pub(super) leaves_tombstones: bool,
-}
-
-impl<'n> CatalogEdit<'n> {
-    /// Takes the write turn. The usage and the unreferenced bytes are read after that, so no other writer changes them.
-    pub(super) async fn begin(node: &'n Node) -> Result<Self, TurnError> {
-        Ok(Self {
-            turn: node.begin_short().await?,
-            usage: usage(node).await?,
-            unreferenced: unreferenced(node).await?,
-            owners: BTreeMap::new(),
-            changes_files: false,
-            leaves_tombstones: true,
-        })
-    }
-
-    async fn get<T: DeserializeOwned>(&mut self, name: &str) -> Result<Option<T>, TurnError> {
-        Ok(self
-            .turn
-            .state(name)
-            .await?
-            .map(|blob| parse(name, &blob))
-            .transpose()?)
-    }
-
-    pub(super) async fn file(&mut self, hash: &str) -> Result<Option<File>, TurnError> {
-        self.get(&format!("{FILES}{hash}")).await
-    }
-
-    /// Returns an owner's list of files, which is read only once per transaction.
-    pub(super) async fn owned(&mut self, owner: &str) -> Result<&mut Vec<OwnedFile>, TurnError> {
-        let mut stored = None;
-        if !self.owners.contains_key(owner) {
-            stored = self.get(&format!("{OWNERS}{owner}")).await?;
-        }
-        Ok(self
-            .owners
-            .entry(owner.to_owned())
-            .or_insert_with(|| stored.unwrap_or_default()))
-    }
-
-    /// Stores a file's record, and updates the records that are derived from it. A file without owners is removed.
-    pub(super) async fn set(&mut self, hash: &str, file: &File) -> Result<(), TurnError> {
-        // Subtract the old version from the usage. Its bytes stay unreferenced unless the new version has them too.
-        let before = self.file(hash).await?;
-        if let Some(before) = &before {
-            self.unreferenced.insert(before.name.clone(), None);
-            self.usage.files = self.usage.files.saturating_sub(1);
-            self.usage.bytes = self.usage.bytes.saturating_sub(before.size);
-        }
-
-        // Update the lists of the owners who leave, and of those who join.
-        let earlier_owners = before.map_or_default(|before| before.owners);
-        for (owner, at) in &earlier_owners {
-            if !file.owners.contains_key(owner) {
-                self.owned(owner).await?.retain(|owned| owned.hash != hash);
-                if self.leaves_tombstones {
-                    save(&mut self.turn, &tombstone(hash, owner), Some(at)).await?;
-                } else {
-                    save(&mut self.turn, &loss(hash, Some(owner)), Some(&true)).await?;
-                }
-            }
-        }
-        for (owner, at) in file
-            .owners
-            .iter()
-            .filter(|(owner, _)| !earlier_owners.contains_key(*owner))
-        {
-            self.owned(owner).await?.push(OwnedFile {
-                hash: hash.to_owned(),
-                size: file.size,
-                uploaded_at: *at,
-            });
-        }
-
-        // Add the new version.
-        let kept = Some(file).filter(|file| !file.owners.is_empty());
-        if kept.is_some() {
-            self.unreferenced.remove(&file.name);
-            self.usage.files += 1;
-            self.usage.bytes += file.size;
-        } else {
-            self.usage.latest.retain(|latest| latest != hash);
-        }
-        if earlier_owners.is_empty() {
-            self.usage.latest.push(hash.to_owned());
-            self.usage
-                .latest
-                .drain(..self.usage.latest.len().saturating_sub(LATEST));
-        }
-
-        self.changes_files = true;
-        save(&mut self.turn, &format!("{FILES}{hash}"), kept).await
-    }
-
-    /// Removes the owners that pass a test from a file. Returns the changed file, or `None` if no owner passed.
-    pub(super) async fn disown(
-        &mut self,
-        hash: &str,
-        is_removed: impl Fn(&str) -> bool,
-    ) -> Result<Option<File>, TurnError> {
-        let Some(mut file) = self
-            .file(hash)
-            .await?
-            .filter(|file| file.owners.keys().any(|owner| is_removed(owner)))
-        else {
-            return Ok(None);
-        };
-
-        file.owners.retain(|owner, _| !is_removed(owner));
-        self.set(hash, &file).await?;
-        Ok(Some(file))
-    }
-
-    pub(super) async fn commit(mut self) -> Result<(), TurnError> {
-        if self.changes_files {
-            self.usage.version = fastrand::u64(..);
-            save(&mut self.turn, USAGE, Some(&self.usage)).await?;
-            for (owner, owned) in &self.owners {
-                save(
-                    &mut self.turn,
-                    &format!("{OWNERS}{owner}"),
-                    Some(owned).filter(|owned| !owned.is_empty()),
-                )
-                .await?;
-            }
-        }
-
-        save(
-            &mut self.turn,
-            UNREFERENCED,
-            Some(&self.unreferenced).filter(|unreferenced| !unreferenced.is_empty()),
-        )
-        .await?;
-        self.turn.commit().await
-    }
-}
-
-/// Writes a record, or deletes it if it is `None`.
-pub(super) async fn save<T: Serialize>(
-    turn: &mut Turn<'_>,
-    name: &str,
-    record: Option<&T>,
-) -> Result<(), TurnError> {
-    let blob = record.map(|record| serde_json::to_vec(record).expect("the records are JSON"));
-    turn.save_state(name, blob).await
-}
-
-/// Removes an owner from the files that they have uploaded up to the time `until`, and cancels their uploads that had
-/// begun by then. A file that has other owners stays.
-pub(super) async fn disown_all(node: &Node, owner: &str, until: i64) -> Result<(), TurnError> {
-    // An upload whose reservation is removed can no longer be stored, and its bytes await removal.
-    let is_own = |upload: &Reservation| upload.owner == owner && upload.began <= until;
-    if unreferenced(node).await?.values().flatten().any(is_own) {
-        let mut edit = CatalogEdit::begin(node).await?;
-        for upload in edit.unreferenced.values_mut() {
-            upload.take_if(|upload| is_own(upload));
-        }
-        edit.commit().await?;
-    }
-
-    let mut files = owned(node, owner).await?;
-    files.retain(|file| file.uploaded_at <= until);
-    for slice in files.chunks(FILES_PER_TURN) {
-        let mut edit = CatalogEdit::begin(node).await?;
-        for OwnedFile { hash, .. } in slice {
-            edit.disown(hash, |key| key == owner).await?;
-        }
-        edit.commit().await?;
-    }
-    Ok(())
 }

@@ -1,25 +1,25 @@
 //! Compares the files' records with each other, and with the storage (RELAY-148).
 //!
-//! The owners' lists and the usage are derived from the files' records, and can be rebuilt. *Stray* bytes are unknown
-//! to the store. To *give up* a file (`--set-aside`) is to remove its record.
+//! The check reads each file's record once, and reports three kinds of problems:
+//!
+//! - A file is *lost* if its bytes are missing or damaged. `--set-aside` *gives it up*, by removing its record.
+//! - Bytes are *stray* if the store does not know them. `--set-aside` moves them into a subfolder.
+//! - A record is unreadable, or an owner's list or the usage differs from the files (`records.rs`).
 //!
 //! The relay may run during the check, so each step allows for concurrent uploads and deletions.
 
-use std::{
-    collections::{BTreeMap, HashSet},
-    fs, io,
-    path::Path,
-};
+mod records;
+
+use std::{fs, io, path::Path};
 
 use esker_nostr::hex;
 use futures_util::TryStreamExt as _;
 use sha2::{Digest as _, Sha256};
 
+use self::records::{DerivedRecords, check_records};
 use super::{
     Storage,
-    catalog::{
-        self, CatalogEdit, FILES, File, OWNERS, OwnedFile, Records, UNREFERENCED, USAGE, Unreferenced, Usage,
-    },
+    catalog::{self, CatalogEdit, FILES, File, Records, UNREFERENCED, USAGE, Unreferenced},
     storage::is_name,
 };
 use crate::{
@@ -51,17 +51,6 @@ pub struct FileCheck {
     pub sets_aside: bool,
 }
 
-#[derive(Default)]
-struct DerivedRecords {
-    usage: Usage,
-    /// The owners' lists, by the names of their records.
-    owners: BTreeMap<String, Vec<OwnedFile>>,
-    /// The names of the files' bytes.
-    names: HashSet<String>,
-    /// The names of the files' records that cannot be read.
-    damaged: Vec<String>,
-}
-
 /// A file whose bytes are missing or damaged.
 struct LostFile {
     hash: String,
@@ -88,10 +77,40 @@ pub(crate) async fn check(
     // The folder is listed before the records are read. So the bytes of an upload that ends meanwhile are found either as
     // unreferenced or in their file's record.
     let mut stray = folder.map(names_in).transpose()?.unwrap_or_default();
-    let unreferenced = blob(UNREFERENCED).await?;
-    let usage = blob(USAGE).await?;
+    let unreferenced_before = blob(UNREFERENCED).await?;
+    let usage_before = blob(USAGE).await?;
 
-    // Compare each file's record with its bytes.
+    let (expected, lost) = scan_files(node, storage, options).await?;
+    let mut problems = check_records(node, &expected, usage_before, options).await?;
+
+    // Bytes are stray if no file has them, and they were unreferenced neither before nor after the scan.
+    for unreferenced in [unreferenced_before, blob(UNREFERENCED).await?]
+        .into_iter()
+        .flatten()
+    {
+        let unreferenced: Unreferenced = serde_json::from_slice(&unreferenced).unwrap_or_default();
+        stray.retain(|name| !unreferenced.contains_key(name));
+    }
+    stray.retain(|name| !expected.names.contains(name));
+    problems.extend(
+        folder
+            .map(|folder| check_stray(folder, stray, options.sets_aside))
+            .transpose()?
+            .flatten(),
+    );
+
+    if let Some(storage) = storage {
+        problems.extend(check_lost(node, storage, lost, expected.usage.files, options).await?);
+    }
+    Ok((expected.usage.files, problems))
+}
+
+/// Reads each file's record, and compares it with its bytes if there is a storage.
+async fn scan_files(
+    node: &Node,
+    storage: Option<&Storage>,
+    options: FileCheck,
+) -> Result<(DerivedRecords, Vec<LostFile>)> {
     let mut expected = DerivedRecords::default();
     let mut lost = Vec::new();
     let mut records = Records::new(&*node.store, FILES);
@@ -120,26 +139,7 @@ pub(crate) async fn check(
             expected.add(hash, file);
         }
     }
-
-    let mut problems = check_records(node, &expected, usage, options).await?;
-
-    // Bytes are stray if no file has them, and they were unreferenced neither before nor after the scan.
-    for unreferenced in [unreferenced, blob(UNREFERENCED).await?].into_iter().flatten() {
-        let unreferenced: Unreferenced = serde_json::from_slice(&unreferenced).unwrap_or_default();
-        stray.retain(|name| !unreferenced.contains_key(name));
-    }
-    stray.retain(|name| !expected.names.contains(name));
-    problems.extend(
-        folder
-            .map(|folder| check_stray(folder, stray, options.sets_aside))
-            .transpose()?
-            .flatten(),
-    );
-
-    if let Some(storage) = storage {
-        problems.extend(check_lost(node, storage, lost, expected.usage.files, options).await?);
-    }
-    Ok((expected.usage.files, problems))
+    Ok((expected, lost))
 }
 
 /// Reports the lost files, and gives them up if asked to. Whatever is left of their bytes is kept. `files` counts all files.
@@ -207,25 +207,6 @@ fn set_aside(folder: &Path, name: &str) -> io::Result<()> {
     fs::rename(folder.join(name), aside.join(name))
 }
 
-impl DerivedRecords {
-    /// Adds a file to the usage, to its owners' lists and to the known names.
-    fn add(&mut self, hash: &str, file: File) {
-        self.usage.files += 1;
-        self.usage.bytes += file.size;
-        for (owner, at) in file.owners {
-            self.owners
-                .entry(format!("{OWNERS}{owner}"))
-                .or_default()
-                .push(OwnedFile {
-                    hash: hash.to_owned(),
-                    size: file.size,
-                    uploaded_at: at,
-                });
-        }
-        self.names.insert(file.name);
-    }
-}
-
 /// Compares a file's bytes with its record: their size, and with `reads` also their hash.
 async fn fault_of(storage: &Storage, hash: &str, file: &File, reads: bool) -> io::Result<Option<FileFault>> {
     let Some(size) = storage.size(&file.name).await? else {
@@ -240,100 +221,6 @@ async fn fault_of(storage: &Storage, hash: &str, file: &File, reads: bool) -> io
         is_intact = hex::encode(&found.finalize()) == hash;
     }
     Ok((!is_intact).then_some(FileFault::Damaged))
-}
-
-/// Compares the derived records with what the files imply, and rebuilds them if asked to.
-///
-/// If the usage has changed since the files were read, the relay has changed files during the check, and differences
-/// mean nothing.
-async fn check_records(
-    node: &Node,
-    expected: &DerivedRecords,
-    usage_before: Option<Vec<u8>>,
-    options: FileCheck,
-) -> Result<Vec<Problem>> {
-    let sorted = |mut owned: Vec<OwnedFile>| {
-        owned.sort_by(|a, b| (a.uploaded_at, &a.hash).cmp(&(b.uploaded_at, &b.hash)));
-        owned
-    };
-
-    // The correct content of each owner's list that differs. `None` is a list that must not exist.
-    let mut corrections: BTreeMap<_, _> = expected
-        .owners
-        .iter()
-        .map(|(name, owned)| (name.clone(), Some(sorted(owned.clone()))))
-        .collect();
-    let mut records = Records::new(&*node.store, OWNERS);
-    while let Some(page) = records.next().await? {
-        for (name, record) in page {
-            let right = corrections.remove(&name).flatten();
-            if right.is_none() || serde_json::from_slice(&record).ok().map(sorted) != right {
-                corrections.insert(name, right);
-            }
-        }
-    }
-
-    // The stored sums must match the files. A missing record means zero, and an unreadable one never matches.
-    let stored = usage_before
-        .as_ref()
-        .map_or(Some(Usage::default()), |usage| serde_json::from_slice(usage).ok());
-    let is_counted =
-        stored.is_some_and(|own| (own.files, own.bytes) == (expected.usage.files, expected.usage.bytes));
-    let is_unreferenced_damaged = catalog::unreferenced(node).await.is_err();
-
-    let damaged = expected.damaged.iter().map(|name| Problem {
-        text: format!(
-            "the record `{name}` is damaged; restore a backup, or give the file up with --set-aside"
-        ),
-        is_repaired: options.sets_aside,
-        is_derived: false,
-    });
-    let mut problems: Vec<_> = damaged.collect();
-
-    // Replace each unreadable record with a note that its file was lost. The note names no owner, as none is known.
-    for name in expected.damaged.iter().filter(|_| options.sets_aside) {
-        let mut turn = node.begin_short().await?;
-        catalog::save(&mut turn, &catalog::loss(&name[FILES.len()..], None), Some(&true)).await?;
-        turn.save_state(name, None).await?;
-        turn.commit().await?;
-    }
-
-    if corrections.is_empty() && is_counted && !is_unreferenced_damaged {
-        return Ok(problems);
-    }
-
-    // The turn begins before the usage is read again, so that no upload can commit between the comparison and the repair.
-    let mut turn = if options.repairs {
-        Some(node.begin_short().await?)
-    } else {
-        None
-    };
-    if node.store.log().state_of(USAGE.to_owned()).await? != usage_before {
-        return Ok(problems);
-    }
-
-    if let Some(mut turn) = turn.take() {
-        for (name, owned) in &corrections {
-            catalog::save(&mut turn, name, owned.as_ref()).await?;
-        }
-        if is_unreferenced_damaged {
-            turn.save_state(UNREFERENCED, None).await?;
-        }
-        // Every change of the files gives the usage a new random `version`, so that a concurrent check notices it.
-        let usage = Usage {
-            version: fastrand::u64(..),
-            ..expected.usage.clone()
-        };
-        catalog::save(&mut turn, USAGE, Some(&usage)).await?;
-        turn.commit().await?;
-    }
-
-    problems.push(Problem {
-        text: "the lists and sums of uploaded files differ from the files".into(),
-        is_repaired: options.repairs,
-        is_derived: true,
-    });
-    Ok(problems)
 }
 
 /// Lists the files in a folder whose names the relay could have generated.

@@ -1,18 +1,18 @@
 //! The background work for uploaded files (RELAY-143, 146).
 //!
-//! - Each node renews the reservations of its running uploads, and probes the storage for the health report.
+//! - Each node renews the reservations of its running uploads, and watches the storage (`storage_watch.rs`).
 //! - The leader removes the bytes that no file refers to, and the files of bans that can no longer be undone.
 //!
 //! Bytes are removed in three steps, so that a crash or a late upload does no harm. One commit cancels their reservation,
 //! after which no upload can store them. Then they leave the storage, and a second commit removes their entry.
 
-use std::{collections::HashSet, io, sync::Arc, time::Duration};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use esker_events::TurnError;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    FAILURE_SHOWN, Media, StorageAction, StorageFailure,
+    Media, StorageAction,
     catalog::{self, CatalogEdit, Reservation},
     heartbeat::{HEARTBEAT_INTERVAL, HeartbeatMonitor},
     upload::UPLOAD_SECONDS_MAX,
@@ -23,14 +23,11 @@ use crate::{
     settings::{CaseState, Target},
 };
 
-/// The time between two checks of the unreferenced bytes.
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The time between two checks of the unreferenced bytes, and between two retries of a storage that fails.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The time between two checks of the age of bans.
 const BAN_POLL_INTERVAL: Duration = Duration::from_mins(10);
-
-/// The time between two checks of the usage, and between two log entries about a storage that fails.
-const MONITOR_INTERVAL: Duration = Duration::from_secs(30);
 
 const REMOVALS_PER_COMMIT: usize = 100;
 
@@ -72,97 +69,6 @@ impl Media {
             self.dropped_reservations
                 .lock()
                 .retain(|name| !names.contains(name));
-        }
-        Ok(())
-    }
-
-    /// Keeps the health report up to date, so that it names wrong keys, rights or folders before a client meets them.
-    async fn watch_storage(&self, node: &Node) -> Result<(), ServiceError> {
-        let mut last_probe_worked = false;
-        loop {
-            let usage = catalog::usage(node).await?;
-            self.usage.lock().clone_from(&usage);
-
-            // Probe the storage until it accepts a write. Then read one recent upload as a sample.
-            last_probe_worked = last_probe_worked || self.probe(false).await;
-            if let Some(hash) = usage.latest.first().filter(|_| last_probe_worked)
-                && let Err(error) = self.try_reading(node, hash).await
-            {
-                self.failed_to_read(hash, &io::Error::other(error));
-            }
-
-            // Until the next full check, retry only what has failed.
-            let due = Instant::now() + MONITOR_INTERVAL;
-            while Instant::now() < due {
-                sleep(POLL_INTERVAL).await;
-                if !last_probe_worked || self.has_outage() {
-                    last_probe_worked = self.probe(last_probe_worked).await;
-                }
-                self.retry_unreadable(node).await;
-            }
-        }
-    }
-
-    fn has_outage(&self) -> bool {
-        self.failure
-            .lock()
-            .as_ref()
-            .is_some_and(StorageFailure::is_outage)
-    }
-
-    /// Tries to write to the storage, notes or ends a failure, and returns whether it worked.
-    async fn probe(&self, worked_before: bool) -> bool {
-        let Err(error) = self.storage.probe().await else {
-            let mut latest = self.failure.lock();
-            if let Some(failure) = latest.as_mut() {
-                // If an upload has failed between two successful probes, the storage may be refusing only files with
-                // content.
-                failure.needs_upload |= worked_before && failure.action == StorageAction::Write;
-            }
-            latest.take_if(|failure| failure.is_outage());
-            return true;
-        };
-
-        // Noting a failure also logs it, so a recent one is not noted again.
-        let failed_at = self.failure.lock().as_ref().map(|failure| failure.at);
-        if failed_at.is_none_or(|at| at.elapsed() >= MONITOR_INTERVAL) {
-            self.failed(StorageAction::Write, &error);
-        }
-        false
-    }
-
-    /// Ends a failure to read once each file that has failed is readable or deleted (RELAY-173).
-    async fn retry_unreadable(&self, node: &Node) {
-        let failed_at = self.failure.lock().as_ref().map(|failure| failure.at);
-        if failed_at.is_none_or(|at| at.elapsed() >= FAILURE_SHOWN) {
-            return;
-        }
-
-        let hashes = self.unreadable.lock().clone();
-        for hash in hashes {
-            if self.try_reading(node, &hash).await.is_err() {
-                return;
-            }
-            self.unreadable.lock().remove(&hash);
-        }
-
-        // A failure that was noted during these reads has another time, and stays.
-        self.failure
-            .lock()
-            .take_if(|failure| failure.action == StorageAction::Read && Some(failure.at) == failed_at);
-    }
-
-    /// Fails if a file's record or last byte cannot be read, unless the file was deleted meanwhile.
-    async fn try_reading(&self, node: &Node, hash: &str) -> Result<(), ServiceError> {
-        if let Some(file) = catalog::file(node, hash).await?
-            && let Some(error) = self
-                .storage
-                .read(&file.name, file.size.saturating_sub(1)..file.size)
-                .await
-                .err()
-            && catalog::is_current(node, hash, &file).await?
-        {
-            return Err(error.into());
         }
         Ok(())
     }
@@ -249,7 +155,10 @@ impl Media {
 /// Cancels reservations, so that no upload can store their bytes any more. Returns the names that are still unreferenced.
 async fn cancel_reservations(node: &Node, mut names: Vec<String>) -> Result<Vec<String>, TurnError> {
     let mut edit = CatalogEdit::begin(node).await?;
-    names.retain(|name| edit.unreferenced.get_mut(name).map(Option::take).is_some());
+    names.retain(|name| edit.unreferenced.contains_key(name));
+    for name in &names {
+        edit.unreferenced.insert(name.clone(), None);
+    }
     edit.commit().await?;
     Ok(names)
 }
@@ -275,7 +184,7 @@ async fn carry_out_bans(node: &Node, finished_cases: &mut HashSet<i64>) -> Resul
         match ban.target {
             Target::Author(key) => catalog::disown_all(node, &key.to_string(), i64::MAX).await?,
             // A file is banned like an event, with its hash as the id.
-            Target::Event(id) if catalog::count(node, ban.target).await? > 0 => {
+            Target::Event(id) if catalog::count_hidden_by_ban(node, ban.target).await? > 0 => {
                 let mut edit = CatalogEdit::begin(node).await?;
                 edit.disown(&id.to_string(), |_| true).await?;
                 edit.commit().await?;
@@ -289,7 +198,7 @@ async fn carry_out_bans(node: &Node, finished_cases: &mut HashSet<i64>) -> Resul
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, path::Path};
+    use std::{fs, io, path::Path};
 
     use esker_events_api::Options;
     use esker_events_memory::MemoryStore;

@@ -44,7 +44,7 @@ impl Part for Files {
     }
 
     fn count_files<'n>(&'n self, node: &'n Node, target: Target) -> BoxFuture<'n, Result<u64, Error>> {
-        Box::pin(catalog::count(node, target))
+        Box::pin(catalog::count_hidden_by_ban(node, target))
     }
 
     fn describe_file<'n>(

@@ -1,7 +1,7 @@
 //! Reconciles the uploaded files of two copies of a store, without undoing a deletion (RELAY-161).
 //!
 //! A store may lack an upload because its owner has deleted it, or because the store never had it. A
-//! [tombstone](catalog::tombstone) tells these cases apart.
+//! [tombstone](catalog::tombstone_name) tells these cases apart.
 //!
 //! A restore and a merge both first repeat the previous store's deletions in the destination, and then add its files.
 
@@ -55,7 +55,7 @@ pub(super) async fn merge(restore: &Restore, is_same_relay: bool) -> Result {
 
 /// Returns `true` if a store has deleted the upload that an owner made at this time.
 async fn has_tombstone(node: &Node, hash: &str, owner: &str, at: i64) -> Result<bool> {
-    let deleted: Option<i64> = node.blob(&catalog::tombstone(hash, owner)).await?;
+    let deleted: Option<i64> = node.blob(&catalog::tombstone_name(hash, owner)).await?;
     Ok(deleted.is_some_and(|deleted| at <= deleted))
 }
 
@@ -69,7 +69,11 @@ async fn seems_deleted(node: &Node, hash: &str, file: &File, owner: &str, at: i6
     }
     // A loss is recorded for each owner, or without an owner if the file's record was unreadable.
     for owner in [Some(owner), None] {
-        if node.blob::<bool>(&catalog::loss(hash, owner)).await?.is_some() {
+        if node
+            .blob::<bool>(&catalog::loss_name(hash, owner))
+            .await?
+            .is_some()
+        {
             return Ok(false);
         }
     }

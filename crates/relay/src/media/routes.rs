@@ -1,44 +1,39 @@
-//! The requests of Blossom, which are at the root of the relay's host (RELAY-140).
+//! Dispatches the requests of Blossom, which are at the root of the relay's host (RELAY-140).
+//!
+//! [`Media`] is an [`Interceptor`]: it sees each request before the relay's own routes do, and takes those whose path is
+//! a [`Route`].
 
 use std::sync::Arc;
 
 use axum::{
-    body::{Body, to_bytes},
+    body::Body,
     extract::Request,
     response::{IntoResponse as _, Response},
 };
 use esker_db_api::BoxFuture;
-use esker_events_api::{Outcome, ReasonPrefix};
-use esker_nostr::{Event, EventFields as _, EventId, PublicKey};
+use esker_nostr::{EventId, PublicKey};
 use hyper::{
-    HeaderMap, Method, StatusCode,
+    Method, StatusCode,
     header::{
         ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
         ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, HeaderValue,
     },
     http::request::Parts,
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{
     FileRefusal, Media, RefusalReason,
-    catalog::{self, CatalogEdit, File, OwnedFile},
-    download::is_hidden,
+    catalog::{self, CatalogEdit},
+    listing::list,
+    report::report,
     token::Token,
-    types,
     upload_request::Endpoint,
 };
 use crate::{
-    http::{Interceptor, Peer, Site, html::field, response::with_type},
-    kinds::REPORT,
-    policy::Verdict,
+    http::{Interceptor, Peer, Site, response::with_type},
     settings::{Action, Operator},
-    url::Url,
 };
-
-const FILES_PER_LIST: usize = 1000;
-
-const REPORT_BYTES_MAX: usize = 16 << 10;
 
 enum Route {
     /// `/upload` stores a file as it is, and `/media` removes a picture's metadata first.
@@ -144,7 +139,9 @@ impl Media {
                 self.download(&site.node, request, &hash).await
             }
             (Route::File(hash), Method::DELETE) => self.delete(site, request, &hash).await,
-            (Route::Upload(endpoint), Method::HEAD) => self.try_upload(&site.node, endpoint, request).await,
+            (Route::Upload(endpoint), Method::HEAD) => {
+                self.preview_upload(&site.node, endpoint, request).await
+            }
             (Route::Upload(endpoint), Method::PUT) => {
                 Box::pin(self.upload(site, endpoint, request, body)).await
             }
@@ -206,126 +203,6 @@ fn preflight() -> Response {
     (StatusCode::NO_CONTENT, headers).into_response()
 }
 
-/// The description of a file (BUD-02). Its URL has the host at which the client has asked, if that is one of the relay's.
-pub(super) fn descriptor(site: &Site, headers: &HeaderMap, hash: &str, file: &File, uploaded: i64) -> Value {
-    let settings = site.node.settings();
-    let asked = Url::of_request(headers);
-    let own = settings
-        .fixed
-        .urls
-        .all()
-        .find(|url| asked.as_ref().is_some_and(|asked| asked.host() == url.host()));
-    let root = own
-        .cloned()
-        .or_else(|| site.url(headers))
-        .map(|url| url.pages().to_string());
-
-    let url = format!(
-        "{}/{hash}.{}",
-        root.unwrap_or_default(),
-        types::extension(&file.media_type)
-    );
-    json!({ "url": url, "sha256": hash, "size": file.size, "type": file.media_type, "uploaded": uploaded })
-}
-
 pub(super) fn json_response(value: &Value) -> Response {
     with_type(value.to_string().into(), "application/json")
-}
-
-/// `GET /list/KEY`: an owner's files, newest first.
-async fn list(site: &Site, request: &Parts, owner: PublicKey) -> Result<Response, FileRefusal> {
-    let token = Token::of(&site.node, request, &["list"])?;
-    let settings = site.node.snapshot();
-    if token.key != owner && settings.may(Operator::Key(token.key), Action::Look).is_err() {
-        return Err(FileRefusal::new(
-            RefusalReason::NotAllowed,
-            "only their owner and the relay's operators may list files",
-        ));
-    }
-
-    let parameter = |name| field(request.uri.query().unwrap_or_default().as_bytes(), name);
-    let number = |name, default: i64| match &*parameter(name) {
-        "" => Ok(default),
-        text => text.parse().ok().filter(|number| *number >= 0).ok_or_else(|| {
-            FileRefusal::new(
-                RefusalReason::Malformed,
-                format!("`{name}` must be a whole number"),
-            )
-        }),
-    };
-    let times = number("since", i64::MIN)?..=number("until", i64::MAX)?;
-    let limit =
-        usize::try_from(number("limit", i64::MAX)?).map_or(FILES_PER_LIST, |limit| limit.min(FILES_PER_LIST));
-
-    // The stored list is oldest first, so the next page is the part before the cursor.
-    let mut files = catalog::owned(&site.node, &owner.to_string()).await?;
-    let cursor = parameter("cursor");
-    if !cursor.is_empty() {
-        let place = files.iter().position(|file| file.hash == cursor);
-        files.truncate(place.ok_or_else(|| {
-            FileRefusal::new(RefusalReason::Malformed, "`cursor` is not a file of this list")
-        })?);
-    }
-
-    let mut found = Vec::new();
-    for OwnedFile {
-        hash, uploaded_at, ..
-    } in files
-        .iter()
-        .rev()
-        .filter(|file| times.contains(&file.uploaded_at))
-    {
-        if found.len() == limit {
-            break;
-        }
-        let file = catalog::file(&site.node, hash)
-            .await?
-            .filter(|file| !is_hidden(&settings, hash, file));
-        found.extend(file.map(|file| descriptor(site, &request.headers, hash, &file, *uploaded_at)));
-    }
-    Ok(json_response(&found.into()))
-}
-
-/// Stores a report as if its author had published it (BUD-09).
-async fn report(site: &Site, request: &Parts, body: Body) -> Result<Response, FileRefusal> {
-    let wrong = |reason: String| FileRefusal::new(RefusalReason::Malformed, reason);
-    let json = to_bytes(body, REPORT_BYTES_MAX)
-        .await
-        .map_err(|_| wrong(format!("a report has at most {REPORT_BYTES_MAX} bytes")))?;
-    let event = Event::parse(&json).map_err(|error| wrong(format!("the report is invalid: {error}")))?;
-
-    if event.kind() != REPORT || !crate::tags::values(&event, "x").any(|hash| parse_hash(hash).is_some()) {
-        return Err(wrong(format!(
-            "a report is an event of kind {REPORT} with the files' hashes in `x` tags"
-        )));
-    }
-    event
-        .verify()
-        .map_err(|error| wrong(format!("the report is invalid: {error}")))?;
-    // The rules of rooms apply only to events that arrive over the WebSocket.
-    if event.tags().any(|tag| tag.name() == "h") {
-        return Err(wrong("publish a report for a room to the relay itself".into()));
-    }
-
-    let client = request.extensions.get::<Peer>().map(|peer| &peer.client);
-    if let Verdict::Refuse { message, .. } = site.relay.policies.decide(client, &event).await {
-        let message = crate::reason::PrefixedReason::parse(message);
-        let reason = match message.prefix {
-            Some(ReasonPrefix::RateLimited) => RefusalReason::Rate,
-            _ => RefusalReason::NotAllowed,
-        };
-        return Err(FileRefusal::new(reason, message));
-    }
-
-    match site
-        .node
-        .store
-        .insert_batch(vec![site.node.mark_reply(Arc::new(event))])
-        .await
-        .remove(0)
-    {
-        Outcome::Stored | Outcome::Duplicate => Ok(StatusCode::OK.into_response()),
-        Outcome::Failed(reason) => Err(esker_events_api::Error::Engine(reason.into()).into()),
-        _ => Err(wrong("the report has expired, or was withdrawn".into())),
-    }
 }

@@ -1,5 +1,8 @@
 //! Uploads (RELAY-142, 143, 176, 177): space is reserved, the body is spooled and checked, and then the file is stored.
 //!
+//! To *spool* a body is to write it to the local disk while hashing it. The endpoint `/upload` stores it as it is, and
+//! `/media` *cleans* a picture of its metadata first, which changes its size and its hash.
+//!
 //! The bytes are stored under a new random name, which the catalog maps the file's SHA-256 to. If the catalog already
 //! has an intact file with the same hash, the uploader becomes one of its owners, and the new bytes are discarded.
 
@@ -19,8 +22,9 @@ use super::{
     FileRefusal, Media, RefusalReason, StorageAction,
     catalog::{self, CatalogEdit, File},
     cleaning,
+    listing::descriptor,
     reservation::ReservationGuard,
-    routes::{descriptor, json_response, peer_of},
+    routes::{json_response, peer_of},
     spooling::{SpoolWriter, SpooledFile},
     storage::{CHUNK, Sink},
     token::Token,
@@ -104,7 +108,7 @@ impl Upload<'_> {
             owners: BTreeMap::new(),
         };
         self.media
-            .store(self.site, self.request, owner, &hash, file)
+            .add_to_catalog(self.site, self.request, owner, &hash, file)
             .await
     }
 
@@ -192,7 +196,7 @@ fn correct_type(stored: &mut File, upload: &File, uploader: PublicKey) {
 
 impl Media {
     /// `HEAD /upload` and `HEAD /media`: the answer that an upload would get (BUD-05, 06).
-    pub(super) async fn try_upload(
+    pub(super) async fn preview_upload(
         self: Arc<Self>,
         node: &Node,
         endpoint: Endpoint,
@@ -252,7 +256,7 @@ impl Media {
     }
 
     /// Adds the file to the catalog, or only its owner if the file is known.
-    async fn store(
+    async fn add_to_catalog(
         &self,
         site: &Site,
         request: &Parts,
@@ -275,7 +279,8 @@ impl Media {
 
         // The reservation is gone if the leader has cancelled the upload.
         let mut edit = CatalogEdit::begin(node).await?;
-        if !matches!(edit.unreferenced.get(&new.name), Some(Some(_))) {
+        let is_reserved = edit.unreferenced.get(&new.name).is_some_and(Option::is_some);
+        if !is_reserved {
             edit.unreferenced.insert(new.name, None);
             edit.commit().await?;
             return Err(FileRefusal::EXPIRED);

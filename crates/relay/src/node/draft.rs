@@ -87,7 +87,7 @@ impl Node {
             Err(error) => {
                 // Roll back, so that `publish` can append the records outside a turn.
                 drop(turn);
-                if !self.is_full().await {
+                if !self.refresh_is_full().await {
                     return Err(error.into());
                 }
                 tracing::warn!("the store is full, so the relay's lists of members are out of date");

@@ -93,7 +93,7 @@ impl ContactLists {
 impl Node {
     /// Reads the contact lists again, and returns whether anything has changed.
     pub(crate) async fn resolve_groups(&self) -> Result<bool, Error> {
-        let _resolving = self.resolving.lock().await;
+        let _resolving = self.contact_lists_lock.lock().await;
         let resolved = ContactLists::Stored
             .resolve(&*self.store, &self.snapshot().rules)
             .await?;
@@ -102,8 +102,8 @@ impl Node {
 
     /// Changes the configuration, once the members of its groups are known. After an error, nothing is changed.
     pub(crate) async fn reconfigure(&self, edit: impl FnOnce(&mut Rules)) -> Result<(), Error> {
-        let _resolving = self.resolving.lock().await;
-        let rules = Self::edited(&self.settings(), edit);
+        let _resolving = self.contact_lists_lock.lock().await;
+        let rules = Self::edited_rules(&self.settings(), edit);
         let resolved = ContactLists::Stored.resolve(&*self.store, &rules).await?;
         self.swap_settings(|settings| {
             settings.configure(rules);

@@ -73,7 +73,7 @@ impl Followers {
 impl Node {
     /// Reads the lists again, and swaps in the networks if they have changed. Returns the progress that it has read.
     pub(crate) async fn resolve_networks(&self) -> Result<Progress, Error> {
-        let _resolving = self.resolving.lock().await;
+        let _resolving = self.contact_lists_lock.lock().await;
         let settings = self.snapshot();
         let mut networks = Networks::new();
         let mut progress = Progress::default();

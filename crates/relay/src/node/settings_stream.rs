@@ -49,7 +49,7 @@ impl StreamPosition {
 impl Node {
     /// Applies the records that any node has stored so far.
     pub(crate) async fn read_changes(&self) -> Result<(), Error> {
-        let mut reading = self.reading.lock().await;
+        let mut reading = self.stream_position.lock().await;
 
         // Work on a copy of the cursor, so that after an error the same records are read again.
         let mut cursor = reading.cursor.clone();
@@ -115,7 +115,7 @@ impl Node {
     /// Returns the offset of the last record, if damage has put it beyond the stream's counter. New records would then get
     /// lower offsets, and nobody would read them.
     async fn offset_beyond_counter(&self) -> Result<Option<i64>, Error> {
-        let offset = self.reading.lock().await.cursor.offset;
+        let offset = self.stream_position.lock().await.cursor.offset;
         let newest = self.stream_counter().await?;
         Ok(newest.filter(|newest| *newest < offset).map(|_| offset))
     }
@@ -137,7 +137,7 @@ impl Node {
     pub(crate) async fn load_changes(&self) -> Result<(), Error> {
         let newest = self.stream_counter().await?;
         self.read_changes().await?;
-        let JournalCursor { offset, number, .. } = self.reading.lock().await.cursor;
+        let JournalCursor { offset, number, .. } = self.stream_position.lock().await.cursor;
 
         // Either records are missing between the last one and the counter, or the last one lies beyond the counter.
         // Marking the next number as unreadable closes the relay.
@@ -181,13 +181,13 @@ impl Node {
 
     /// True if this node has read a record without a checksum.
     pub(crate) async fn has_unsealed_records(&self) -> bool {
-        self.reading.lock().await.has_unsealed
+        self.stream_position.lock().await.has_unsealed
     }
 
     /// Reads the new records, and returns the number of the one at an offset, or 0 for `None`.
     pub(super) async fn number_of(&self, offset: Option<i64>) -> Result<i64, Error> {
         self.read_changes().await?;
-        let reading = self.reading.lock().await;
+        let reading = self.stream_position.lock().await;
         let number = |offset: i64| {
             let shift = reading.shifts.iter().rfind(|(from, _)| *from <= offset);
             offset + shift.map_or(0, |(_, shift)| *shift)

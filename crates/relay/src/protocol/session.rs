@@ -29,7 +29,7 @@ use std::{
 
 use esker_events_api::{EventStore, Selection};
 use esker_live::{Charge, Frame, Outbound, Registration, Subscription};
-use esker_nostr::{ClientMessage, EventFields as _, Filter, PublicKey, RelayMessage, SortedList};
+use esker_nostr::{ClientMessage, Filter, PublicKey, RelayMessage, SortedList};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore};
 

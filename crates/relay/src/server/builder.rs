@@ -264,13 +264,7 @@ impl Builder {
         }
 
         let urls = OwnUrls::new(&rules.info.url, &rules.info.other_urls);
-        match Url::parse(&rules.info.url) {
-            // Clients could not connect at a path that belongs to the console.
-            Some(url) if url.is_console() => return Err(Error::Path { url: rules.info.url }),
-            // A relay without a URL trusts the clients of its private network.
-            None if !rules.info.url.is_empty() => return Err(Error::Url { url: rules.info.url }),
-            _ => {}
-        }
+        check_url(&rules.info.url)?;
 
         let write_policies = self.write_policies;
         let read_policies = self.read_policies;
@@ -307,9 +301,9 @@ impl Builder {
         let handlers = Handlers::new(&node, community::handlers(), self.handlers);
         let hook_panel = HookPanel::new(&self.hooks);
         let hook_services = hooks::services(&handlers, self.hooks, &self.connector)?;
-        // Mirrored events reach no handler. `handlers.policy()` keeps them from bypassing the handlers in this way.
-        let own_policies = [vec![handlers.policy()], community::policies(&node)].concat();
-        let policies = Arc::new(Policies::new(&node, [write_policies, own_policies].concat()));
+        // Mirrored events reach no handler, so `handlers.policy()` keeps them from bypassing the handlers' rules.
+        let feature_policies = [vec![handlers.policy()], community::policies(&node)].concat();
+        let policies = Arc::new(Policies::new(&node, [write_policies, feature_policies].concat()));
         let (mirror_services, mirror_panel) =
             mirrors::services(&node, &policies, self.mirrors, &self.connector);
         let (history_service, history_panel) = mirrors::history_service(&node, &policies, &self.connector);
@@ -359,5 +353,16 @@ impl Builder {
             features,
             deflate,
         ))
+    }
+}
+
+/// Checks the relay's configured URL, which may be empty.
+fn check_url(url: &str) -> Result<(), Error> {
+    match Url::parse(url) {
+        // Clients could not connect at a path that belongs to the console.
+        Some(parsed) if parsed.is_console() => Err(Error::Path { url: url.to_owned() }),
+        // A mistyped URL must not count as none, because a relay without one trusts the clients of its private network.
+        None if !url.is_empty() => Err(Error::Url { url: url.to_owned() }),
+        _ => Ok(()),
     }
 }

@@ -144,7 +144,7 @@ impl<'n> Moderation<'n> {
             }
             // The events of a deferred ban have never left the store, but count as restored too.
             Effect::Restore(case) => match self.empty_case(case, None).await {
-                Err(_) if node.is_full().await => None,
+                Err(_) if node.refresh_is_full().await => None,
                 released => Some(released?.restored.max(hidden_in_place(node, case))),
             },
             Effect::Purge(case) => Some(self.purge(case).await?),

@@ -256,7 +256,7 @@ impl StoreCopy {
             copier.after_events(&self.transfer).await?;
         }
 
-        if let count @ 1.. = self.transfer.source.damaged().await?.len() {
+        if let count @ 1.. = self.transfer.source.damaged_events().await?.len() {
             self.transfer.omit(format!(
                 "damaged events were left out ({count} or more); run `esker check`"
             ));

@@ -172,7 +172,7 @@ pub(crate) async fn carry_over(
     Moderation::new(node).carry_out_pending().await?;
     restore.count_damaged(
         "damaged events",
-        previous.damaged().await?.len() + missing.unreadable,
+        previous.damaged_events().await?.len() + missing.unreadable,
     );
     Ok(restore.carried.into_inner())
 }

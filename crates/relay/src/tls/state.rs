@@ -8,8 +8,8 @@
 //! - the back-off after a failure. This is the only one that an operator can skip.
 //!
 //! An *attempt* tries to get one certificate, and may place several orders. [`LastAttempt`] says how it has ended. An
-//! order passes through the [`OrderStage`]s. Then the authority issues the
-//! certificate ([`CertificateEntry::succeed`]), or the order is dropped ([`CertificateEntry::close_order`]).
+//! order passes through the [`OrderStage`]s. Then the authority issues the certificate ([`CertificateEntry::succeed`]),
+//! or the order is dropped ([`CertificateEntry::close_order`]).
 //!
 //! An operator asks for a retry by reloading or restarting any node. All times are Unix seconds.
 

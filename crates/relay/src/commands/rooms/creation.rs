@@ -4,29 +4,28 @@
 //! - *Moving in* makes a room from another relay's group, and then copies the group's events.
 //!
 //! In both, the room is stored before any event becomes visible in it, so a private room's events are never public.
+//! The *source* is the store that has the former relay's events. For a move, `fetching.rs` says what to download into it.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashSet},
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-use esker_events_api::{
-    EventStore, Outcome,
-    audience::{self, PendingMoves, Reach},
-    sums::PRIVATE,
-};
-use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, PublicKey, kind};
+use esker_events_api::{EventStore, Outcome};
+use esker_nostr::{Event, EventFields, EventId, Filter, PublicKey, kind};
 
-use super::ListedRoom;
+use super::{
+    ListedRoom,
+    fetching::{assign_audiences, events_filter, lists_filter},
+};
 use crate::{
     commands::{Administration, CommandError},
     community::rooms::{
-        Edit, Edits, Room, RoomDraft, RoomEvents, RoomImport, Standing, VALUES_AT_ONCE, operator_actions,
-        orphans, room_of,
+        Edit, Edits, Room, RoomDraft, RoomEvents, RoomImport, Standing, operator_actions, orphans, room_of,
     },
     kinds::{
         CREATE_INVITE, DELETE_EVENT, JOIN_ROOM, LEAVE_ROOM, PUT_USER, REMOVE_USER, ROOM_CONTROL, ROOM_LISTS,
-        ROOM_METADATA, ROOM_RECORD, without_kinds,
+        ROOM_METADATA, ROOM_RECORD,
     },
     node::insert_own,
     settings::is_withdrawal,
@@ -43,6 +42,13 @@ pub struct Moved {
     pub copied: u64,
     /// The number of events that were not copied, because their authors had no right to send them.
     pub held_back: u64,
+}
+
+/// A room that was made from a former relay's events.
+struct ImportedRoom {
+    room: Arc<Room>,
+    /// The keys whose moderation counts: the former relay's, its admins, and their appointees.
+    moderators: BTreeSet<PublicKey>,
 }
 
 impl Administration {
@@ -68,7 +74,7 @@ impl Administration {
             return Err(CommandError::NoSignedMetadata);
         }
 
-        let (room, _) = self.make_room(&*self.node.store, id, Some(origin)).await?;
+        let ImportedRoom { room, .. } = self.make_room(&*self.node.store, id, Some(origin)).await?;
         Ok(ListedRoom::new(&self.node.settings(), id, &room))
     }
 
@@ -97,74 +103,6 @@ impl Administration {
             .collect())
     }
 
-    /// Two filters that find a room on another relay: first its lists, and then its events.
-    pub fn filters_of_room(id: &str) -> Vec<Filter> {
-        vec![
-            Filter::default().kinds(ROOM_LISTS).tag('d', [id]),
-            Filter::default().tag('h', [id]),
-        ]
-    }
-
-    /// Filters for the parts of a room in `source` that its flags show to a stranger: its lists unless it is `hidden`,
-    /// and one of its messages unless it is `private`.
-    pub async fn filters_for_strangers(
-        source: &dyn EventStore,
-        id: &str,
-    ) -> Result<Vec<Filter>, CommandError> {
-        let lists = Filter::default().kinds(ROOM_LISTS).tag('d', [id]);
-        let described = source
-            .query([lists.clone().kinds([ROOM_METADATA])].into())
-            .await?;
-        let described: Vec<_> = described.into_iter().flat_map(Event::from_canonical).collect();
-        // Several keys may describe the room, so a flag counts only if all of them set it.
-        let lacks = |flag| {
-            let mut all = described.iter();
-            all.any(|metadata| metadata.tags().all(|tag| tag.name() != flag))
-        };
-
-        let mut filters = Vec::from_iter(lacks("hidden").then_some(lists));
-        if lacks("private") {
-            let guarded: Vec<_> = ROOM_CONTROL.chain(PRIVATE).collect();
-            let messages = without_kinds(Filter::default().tag('h', [id]), &guarded);
-            let newest = source.query([messages.limit(1)].into()).await?;
-            let newest = newest.first().map(|json| Canonical::new(json).id());
-            filters.extend(newest.map(|id| Filter::default().ids([id])));
-        }
-        Ok(filters)
-    }
-
-    /// Filters that find the replies and reactions to a room's events in `source`.
-    ///
-    /// Replies may have no `h` tag, so they must be fetched by the events that they name. They can have replies too, so
-    /// the caller fetches into `source` and calls this again, until the result is empty. `asked` has the events whose
-    /// replies were already requested, and this call adds the others.
-    pub async fn filters_of_answers(
-        source: &dyn EventStore,
-        id: &str,
-        asked: &mut HashSet<EventId>,
-    ) -> Result<Vec<Filter>, CommandError> {
-        assign_audiences(source, id).await?;
-
-        // The values by which a reply can name one of the events, for each tag name.
-        let mut references = BTreeMap::<_, Vec<_>>::new();
-        let mut pages = RoomEvents::new(source, id);
-        while let Some(events) = pages.next().await? {
-            let is_new = |event: &&Event| {
-                (event.kind() == DELETE_EVENT || !ROOM_CONTROL.contains(&event.kind()))
-                    && asked.insert(event.id())
-            };
-            for (name, value) in events.iter().filter(is_new).flat_map(audience::mentions) {
-                references.entry(name).or_default().push(value);
-            }
-        }
-
-        let filters = references.iter().flat_map(|(name, values)| {
-            let parts = values.chunks(VALUES_AT_ONCE);
-            parts.map(|values| Filter::default().tag(*name, values.iter().map(String::as_str)))
-        });
-        Ok(filters.collect())
-    }
-
     /// Makes a room from another relay's events, which are in `source`, and copies them (RELAY-60). `origin` is that
     /// relay's key. A second call copies only the events that are new.
     pub async fn move_in(
@@ -187,7 +125,7 @@ impl Administration {
     ) -> Result<Moved, CommandError> {
         let node = &*self.node;
         crate::state::keep_limits(node).await?;
-        let (room, moderators) = self.make_room(source, id, origin).await?;
+        let ImportedRoom { room, moderators } = self.make_room(source, id, origin).await?;
         self.index_rooms().await?;
 
         // The other relay's invites and state are not copied, nor anything that is deleted or banned here.
@@ -237,21 +175,20 @@ impl Administration {
     /// Makes a room from the lists and the moderation events in `source`, or updates one that an earlier call has made.
     ///
     /// `origin` is the key of the relay that has signed the lists. Without it, only one key may have signed the room's
-    /// metadata. Returns the room, and the keys whose moderation counts: `origin`, its admins, and their appointees.
+    /// metadata.
     async fn make_room(
         &self,
         source: &dyn EventStore,
         id: &str,
         origin: Option<PublicKey>,
-    ) -> Result<(Arc<Room>, BTreeSet<PublicKey>), CommandError> {
+    ) -> Result<ImportedRoom, CommandError> {
         let node = &*self.node;
         if !node.settings().rules.has_rooms {
             return Err(CommandError::RoomsDisabled);
         }
 
-        let mut filters = Self::filters_of_room(id);
-        filters[1] = filters[1].clone().kinds([PUT_USER, REMOVE_USER, DELETE_EVENT]);
-        let found = source.query(filters.into()).await?;
+        let moderation = events_filter(id).kinds([PUT_USER, REMOVE_USER, DELETE_EVENT]);
+        let found = source.query([lists_filter(id), moderation].into()).await?;
         // A query returns the newest event first, but the import needs the oldest first.
         let events: Vec<_> = found.into_iter().rev().flat_map(Event::from_canonical).collect();
         let origin = origin.map_or_else(|| only_signer(&events), Ok)?;
@@ -300,21 +237,11 @@ impl Administration {
         draft.finish(&mut turn).await?;
         turn.commit().await?;
 
-        Ok((room, import.moderators()))
+        Ok(ImportedRoom {
+            room,
+            moderators: import.moderators(),
+        })
     }
-}
-
-/// Assigns the events that were fetched from another relay to their rooms, including the replies to deleted events.
-async fn assign_audiences(source: &dyn EventStore, id: &str) -> Result<(), CommandError> {
-    audience::assign_stored(source).await?;
-    if let Some(audiences) = source.audiences() {
-        let filter = Filter::default().kinds(audience::DELETIONS).tag('h', [id]);
-        // A deleted event is missing, so its replies can get their room only from the deletion that names it.
-        let (deletions, _) = audience::read(audiences, vec![filter], &Reach::ALL).await?;
-        let lacking = PendingMoves::among(audiences, &deletions.iter().collect::<Vec<_>>()).await?;
-        audiences.assign(lacking).await?;
-    }
-    Ok(())
 }
 
 /// True if the author of an event had the right to send it to the room at that time, as far as the other relay shows.

@@ -66,7 +66,7 @@ pub(super) async fn load(node: &Node, own: PublicKey) -> Result<RoomsState, Erro
         // lists would also look like damage. So the loop starts over if the count has changed.
         let lists = SignedLists::read(store, own, Filter::default().kinds(ROOM_LISTS)).await?;
         if count_records(store).await? == stored_records {
-            close_rooms(&mut state, &lists, node.damaged().await?);
+            close_rooms(&mut state, &lists, node.damaged_events().await?);
             return Ok(state);
         }
     }

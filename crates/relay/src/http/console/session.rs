@@ -1,14 +1,10 @@
 //! The sessions of operators in a browser (RELAY-40).
 //!
 //! An operator signs in with a request that their key has signed, or with a link that works once. The browser then gets
-//! a cookie. Links and cookies both carry a *token*: an event that names the operator, an expiry and its purpose.
-//!
-//! # Invariants
-//!
-//! - Tokens are signed with a key that all nodes share, and that signs nothing else.
-//! - A token is valid only for its purpose, so a link cannot serve as a cookie.
-//! - Signing in with a link or signing out marks the token as used, on all nodes.
-//! - A token grants no rights of its own. Each request checks the operator's present rights.
+//! a cookie. Links and cookies both carry a token (`token.rs`). Signing in with a link or signing out marks its token as
+//! used, on all nodes.
+
+mod token;
 
 use std::sync::Arc;
 
@@ -16,11 +12,9 @@ use axum::{
     extract::{RawQuery, Request, State},
     response::{IntoResponse, Response},
 };
-use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use esker_coord_runtime::{Error, Store};
 use esker_dashboard::internal::cookies;
 use esker_events_api::Clock;
-use esker_nostr::{Event, EventFields as _, hex};
 use hyper::{
     HeaderMap, Method, StatusCode,
     header::{HeaderValue, ORIGIN, SET_COOKIE},
@@ -28,15 +22,16 @@ use hyper::{
 };
 use maud::html;
 
+use self::token::{ValidToken, check_token, new_token, signer};
 use super::frame::{Console, Failed, Page};
 use crate::{
     http::{
-        authorization::{HTTP_AUTH, REPLAYED, SignedRequest},
+        authorization::{REPLAYED, SignedRequest},
         html::{self, field},
         response::plain,
         site::{FORWARDED_PROTO, Site},
     },
-    identity::{SESSION_KEY, Signer, random},
+    identity::{SESSION_KEY, Signer},
     settings::{Action, Operator},
     url::Url,
 };
@@ -62,7 +57,9 @@ pub(super) async fn operator(site: &Site, parts: &Parts) -> Result<Operator, Box
 
     for token in cookies(&parts.headers, SESSION_COOKIE).collect::<Vec<_>>() {
         let checked = check_token(site, token, SESSION_COOKIE).await;
-        if let Some((operator, _)) = checked.map_err(|error| Failed::hidden(error).into_response())? {
+        if let Some(ValidToken { operator, .. }) =
+            checked.map_err(|error| Failed::hidden(error).into_response())?
+        {
             return Ok(operator);
         }
     }
@@ -82,62 +79,6 @@ fn is_from_own_page(headers: &HeaderMap) -> bool {
         // No browser leaves out both.
         (None, None) => true,
     }
-}
-
-/// Returns the key that signs tokens. It is cached until an operator rotates it.
-async fn signer(
-    Site {
-        node, session_key, ..
-    }: &Site,
-) -> Result<Signer, Error> {
-    // The operator may have signed out, lost a role or replaced the secret on another node a moment ago.
-    node.read_changes().await?;
-
-    let rotated_at = node.settings().stored.session_rotation;
-    let mut known = session_key.lock().await;
-    if let Some((_, signer)) = known.as_ref().filter(|(loaded, _)| *loaded == rotated_at) {
-        return Ok(signer.clone());
-    }
-
-    let signer = Signer::load(&node.coordination, SESSION_KEY, node.clock.clone()).await?;
-    Ok(known.insert((rotated_at, signer)).1.clone())
-}
-
-fn new_token(signer: &Signer, operator: Operator, purpose: &str, until: i64) -> String {
-    let tags = [
-        vec!["p".to_owned(), operator.into()],
-        vec!["expiration".to_owned(), until.to_string()],
-        vec!["nonce".to_owned(), hex::encode(&random::<8>())],
-    ];
-    BASE64.encode(signer.sign(HTTP_AUTH, &tags, purpose).json())
-}
-
-/// Returns the operator whom a token signs in, and the token's id. Returns `None` if the token is invalid, expired or used.
-async fn check_token(site: &Site, token: &str, purpose: &str) -> Result<Option<(Operator, String)>, Error> {
-    let node = &site.node;
-    let key = signer(site).await?.public_key();
-
-    let event = BASE64
-        .decode(token)
-        .ok()
-        .and_then(|json| Event::parse(&json).ok());
-    let Some(event) = event.filter(|event| {
-        (event.pubkey(), event.kind(), &*event.content()) == (key, HTTP_AUTH, purpose)
-            && event.expiration().is_some_and(|until| until > node.clock.now())
-            && event.verify().is_ok()
-    }) else {
-        return Ok(None);
-    };
-
-    let named = event
-        .tags()
-        .find(|tag| tag.name() == "p")
-        .and_then(|tag| tag.value());
-    let operator = named.map(|named| Operator::from(named.to_owned()));
-    let id = event.id().to_string();
-    let is_valid =
-        |operator: &Operator| !node.has_used(&id) && node.settings().may(*operator, Action::Look).is_ok();
-    Ok(operator.filter(is_valid).map(|operator| (operator, id)))
 }
 
 /// Creates a sign-in link, as a path with a query string. It works once, on any node of a relay that uses this store,
@@ -244,7 +185,7 @@ async fn use_link(site: &Site, token: &str, headers: &HeaderMap) -> Page {
         .await
         .map_err(Failed::hidden)?
     {
-        Some((operator, id)) if site.node.use_token(id.clone()).await? => {
+        Some(ValidToken { operator, id }) if site.node.use_token(id.clone()).await? => {
             begin_session(site, operator, headers).await
         }
         _ => Ok(invalid_link()),
@@ -266,14 +207,18 @@ async fn begin_session(site: &Site, operator: Operator, headers: &HeaderMap) -> 
         site.node.clock.now().saturating_add(SESSION_SECONDS),
     );
 
-    // The cookie is restricted to HTTPS if the browser uses it. The evidence is a proxy's header, the page's origin, or
-    // a configured URL.
+    let secure = if uses_https(site, headers) { "; Secure" } else { "" };
+    Ok(with_cookie(&token, SESSION_SECONDS, secure))
+}
+
+/// Returns `true` if the browser uses HTTPS. The evidence is a proxy's header, the page's origin, or a configured URL.
+fn uses_https(site: &Site, headers: &HeaderMap) -> bool {
     let origin = headers
         .get(ORIGIN)
         .and_then(|origin| Url::parse(origin.to_str().ok()?));
     let names_requested_host =
         |url: &&Url| Url::of_request(headers).is_some_and(|host| url.has_server_of(&host));
-    let is_encrypted = headers
+    headers
         .get(FORWARDED_PROTO)
         .is_some_and(|scheme| scheme == "https")
         || site
@@ -284,19 +229,13 @@ async fn begin_session(site: &Site, operator: Operator, headers: &HeaderMap) -> 
             .all()
             .filter(names_requested_host)
             .chain(&origin)
-            .any(Url::is_encrypted);
-
-    Ok(with_cookie(
-        &token,
-        SESSION_SECONDS,
-        if is_encrypted { "; Secure" } else { "" },
-    ))
+            .any(Url::is_encrypted)
 }
 
 /// `POST /admin/session/end`: signs out, on every node.
 pub(super) async fn end(Console { site, headers, .. }: Console) -> Page {
     for token in cookies(&headers, SESSION_COOKIE).collect::<Vec<_>>() {
-        if let Some((_, id)) = check_token(&site, token, SESSION_COOKIE).await? {
+        if let Some(ValidToken { id, .. }) = check_token(&site, token, SESSION_COOKIE).await? {
             site.node.use_token(id).await?;
         }
     }

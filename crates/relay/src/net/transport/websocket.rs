@@ -24,7 +24,7 @@ use self::{
     violation::Violation,
 };
 pub(crate) use self::{
-    deflate::{DeflatePool, Deflating},
+    deflate::{ClientCompressor, DeflatePool},
     stall_timer::UNSENT_MAX,
 };
 use super::{Incoming, Sink, Source, SourceError};
@@ -59,7 +59,7 @@ pub(crate) struct WebSocketOptions {
     /// The longest message in bytes, on the wire and inflated.
     pub(crate) message_max: usize,
     /// Set if the client offered permessage-deflate.
-    pub(crate) deflate: Option<Deflating>,
+    pub(crate) deflate: Option<ClientCompressor>,
     /// The time in which a peer must read 32 KiB while data waits for it.
     pub(crate) stall_timeout: Duration,
     /// The time in which a peer must complete a message that it has begun.
@@ -80,10 +80,10 @@ pub(crate) fn split(
         input: BytesMut::from(read_with_upgrade),
         decoder: Decoder::new(
             options.message_max,
-            options.deflate.as_ref().map(Deflating::pool).cloned(),
+            options.deflate.as_ref().map(ClientCompressor::pool).cloned(),
         ),
         message_timeout: options.message_timeout,
-        begun: None,
+        incomplete_since: None,
         memory: Charge::new(&options.account),
         budget: YieldBudget::default(),
     };
@@ -91,7 +91,7 @@ pub(crate) fn split(
     let sink = WebSocketSink {
         stream: write,
         out: Vec::new(),
-        sent: 0,
+        flushed: 0,
         memory: Charge::new(&options.account),
         deflate: options.deflate,
         stall_timeout: options.stall_timeout,
@@ -108,7 +108,7 @@ pub(crate) struct WebSocketSource {
     decoder: Decoder,
     message_timeout: Duration,
     /// The time at which the relay began to wait for the rest of a message.
-    begun: Option<Instant>,
+    incomplete_since: Option<Instant>,
     /// The memory of the message that is incomplete, or that was returned last.
     memory: Charge,
     budget: YieldBudget,
@@ -150,10 +150,10 @@ impl WebSocketSource {
         let is_idle = self.input.is_empty() && self.decoder.is_idle();
         let read = self.stream.read(&mut self.input);
         let result = if is_idle {
-            self.begun = None;
+            self.incomplete_since = None;
             read.await
         } else {
-            let begun = *self.begun.get_or_insert_with(Instant::now);
+            let begun = *self.incomplete_since.get_or_insert_with(Instant::now);
             timeout_at(begun + self.message_timeout, read)
                 .await
                 .map_err(|_| SourceError::Violation {
@@ -176,7 +176,7 @@ impl WebSocketSource {
             self.memory.set(text.len().max(READ_CHUNK));
         }
         if self.decoder.is_idle() {
-            self.begun = None;
+            self.incomplete_since = None;
         }
     }
 }
@@ -187,10 +187,10 @@ pub(crate) struct WebSocketSink {
     /// The write buffer, with encoded frames.
     out: Vec<u8>,
     /// The bytes of `out` that the socket has taken. A write that was cancelled continues there.
-    sent: usize,
+    flushed: usize,
     /// The memory of `out` while it waits for the socket.
     memory: Charge,
-    deflate: Option<Deflating>,
+    deflate: Option<ClientCompressor>,
     stall_timeout: Duration,
     budget: YieldBudget,
 }
@@ -206,7 +206,7 @@ impl Sink for WebSocketSink {
             if !self.out.is_empty() && self.out.len() + frame.len() + HEADER_MAX > WRITE_CHUNK {
                 self.flush().await?;
             }
-            self.encode(&frame, is_private);
+            self.append_frame(&frame, is_private);
         }
         self.flush().await?;
 
@@ -218,7 +218,7 @@ impl Sink for WebSocketSink {
     async fn close(&mut self, code: u16, reason: &str) -> io::Result<()> {
         // The close code takes two bytes of the payload.
         let reason = &reason[..reason.floor_char_boundary(CONTROL_MAX - 2)];
-        self.control(Opcode::Close, &[&code.to_be_bytes(), reason.as_bytes()].concat());
+        self.append_control(Opcode::Close, &[&code.to_be_bytes(), reason.as_bytes()].concat());
         self.flush().await?;
         self.stream.shutdown().await
     }
@@ -226,7 +226,7 @@ impl Sink for WebSocketSink {
 
 impl WebSocketSink {
     /// Appends a control frame, which is never compressed, to the write buffer.
-    fn control(&mut self, opcode: Opcode, payload: &[u8]) {
+    fn append_control(&mut self, opcode: Opcode, payload: &[u8]) {
         write_header(&mut self.out, opcode, false, payload.len());
         self.out.extend_from_slice(payload);
     }
@@ -234,10 +234,10 @@ impl WebSocketSink {
     /// Appends a frame to the write buffer. A shared event body is copied only here on its way to a socket.
     ///
     /// `is_private` says that the frame may be secret, so its compressed size must not reveal its content.
-    fn encode(&mut self, frame: &Frame, is_private: bool) {
+    fn append_frame(&mut self, frame: &Frame, is_private: bool) {
         match frame {
-            Frame::Ping(payload) => return self.control(Opcode::Ping, payload),
-            Frame::Pong(payload) => return self.control(Opcode::Pong, payload),
+            Frame::Ping(payload) => return self.append_control(Opcode::Ping, payload),
+            Frame::Pong(payload) => return self.append_control(Opcode::Pong, payload),
             Frame::Event { .. } | Frame::Text(_) => {}
         }
 
@@ -272,33 +272,35 @@ impl WebSocketSink {
         self.budget.spend(STEP_WORK);
 
         let mut timer = StallTimer::new(self.stall_timeout);
-        while self.sent < self.out.len() {
-            match self.stream.try_write(&self.out[self.sent..]) {
+        while self.flushed < self.out.len() {
+            match self.stream.try_write(&self.out[self.flushed..]) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => {
-                    self.sent += written;
+                    self.flushed += written;
 
                     // The kernel buffers little, so bytes that the socket takes count as read by the peer.
                     timer.read(written, Instant::now());
                 }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.wait(&timer).await?,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    self.wait_until_writable(&timer).await?
+                }
                 Err(error) => return Err(error),
             }
         }
 
         // TLS may still hold bytes in its own buffer, and waiting for the socket sends them.
         if self.stream.buffer_max() > 0 {
-            self.wait(&timer).await?;
+            self.wait_until_writable(&timer).await?;
         }
 
         self.out.clear();
-        self.sent = 0;
+        self.flushed = 0;
         self.memory.set(0);
         Ok(())
     }
 
     /// Waits until the socket takes more data, or the peer has been too slow.
-    async fn wait(&mut self, timer: &StallTimer) -> io::Result<()> {
+    async fn wait_until_writable(&mut self, timer: &StallTimer) -> io::Result<()> {
         self.memory.set(self.out.capacity() + self.stream.buffer_max());
         let waited = timeout_at(timer.deadline(), self.stream.writable()).await;
         waited.map_err(|_| io::ErrorKind::TimedOut)?

@@ -13,8 +13,9 @@ use esker_nostr::EventFields as _;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::{
-    Accepted, insert,
+    Accepted,
     outcomes::{answer_batch, count_outcome},
+    submission::insert,
 };
 use crate::{
     handlers::{Handled, HandlerError, Handlers, Incoming, blamed},

@@ -94,14 +94,14 @@ impl Moderation<'_> {
                     restart_undo_period(self.node, other).await?;
                     quarantine.release(ids, Destination::Case(other)).await?;
                 }
-                None if is_lifted => released.restored += self.node.restore(ids).await?,
+                None if is_lifted => released.restored += self.node.restore_quarantined(ids).await?,
                 None => released.deleted += quarantine.release(ids, Destination::Nowhere).await?,
             }
         }
 
         // An empty list announces that the restore is over.
         if is_lifted && slice.is_empty() {
-            self.node.restore(Vec::new()).await?;
+            self.node.restore_quarantined(Vec::new()).await?;
         }
         Ok(!slice.is_empty())
     }

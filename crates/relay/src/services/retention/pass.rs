@@ -3,6 +3,8 @@
 //! Each pass saves its [`AppliedSettings`]. The next one compares them with its own, to learn whether the rules or the
 //! size limit have changed lately, and so may be a mistake. The [`Pruner`] then quarantines the events that it would
 //! otherwise delete.
+//!
+//! A *cut* is a removal of the oldest events by the size limit.
 
 use std::collections::HashMap;
 
@@ -47,7 +49,7 @@ struct DrasticCut {
     at: i64,
 }
 
-/// The extent of a *cut*: a removal of the oldest events by the size limit. The limit has removed every event that it could among those that are older than
+/// The extent of a cut. The size limit has removed every event that it could among those that are older than
 /// `created_at`, and were stored up to `offset` in the change log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SizeCut {

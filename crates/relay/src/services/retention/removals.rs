@@ -170,7 +170,7 @@ impl Node {
     /// If the store is full, orders the purge of the oldest sudden removal that is large enough. The order is a new
     /// change, whose number is returned. The events are deleted later, when that change is carried out.
     pub(crate) async fn reclaim_space(&self) -> Result<Option<i64>, Error> {
-        if self.settings().stored.removals.is_empty() || !self.is_full().await {
+        if self.settings().stored.removals.is_empty() || !self.refresh_is_full().await {
             return Ok(None);
         }
 

@@ -102,7 +102,7 @@ async fn bring_back_once(node: &Node) -> Result<u64, Error> {
             events += restore(node, slice).await?;
         }
         // An empty list announces that the restore is over.
-        node.restore(Vec::new()).await.map_err(engine_error)?;
+        node.restore_quarantined(Vec::new()).await.map_err(engine_error)?;
 
         let at = node.clock.now();
         node.publish([Record::Returned { case, events, at }])
@@ -167,5 +167,5 @@ async fn restore(node: &Node, ids: &[EventId]) -> Result<u64, Error> {
     if unbanned.is_empty() {
         return Ok(0);
     }
-    node.restore(unbanned).await.map_err(engine_error)
+    node.restore_quarantined(unbanned).await.map_err(engine_error)
 }

@@ -1,4 +1,5 @@
 //! The size limit (`events.kept_bytes`): removes the oldest events until the others fit, strangers' first (RELAY-28, 95, 99).
+//! Such a removal is a *cut*.
 //!
 //! A removal that the store's growth explains deletes the event at once. It is sudden in three cases:
 //!

@@ -154,7 +154,7 @@ pub(crate) async fn merge(
     merged.quarantined = missing.quarantined as u64;
     // The merge may have brought the parents of held replies.
     merged.held = settle(&*node.store).await?;
-    merged.damaged = (source.damaged().await?.len() + missing.unreadable) as u64;
+    merged.damaged = (source.damaged_events().await?.len() + missing.unreadable) as u64;
     merged.state = restore.carried.into_inner();
     Ok(merged)
 }

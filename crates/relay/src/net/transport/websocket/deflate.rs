@@ -59,13 +59,20 @@ pub(crate) struct DeflatePool {
 /// The deflated body of an event. The first connection that needs it fills it in.
 type DeflatedBody = Arc<OnceLock<Box<[u8]>>>;
 
+/// Identifies an event's body by its place in memory.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct BodyKey {
+    address: usize,
+    len: usize,
+}
+
 /// A cache of the latest live events, each with its deflated body.
 #[derive(Default)]
 struct SharedBodies {
-    /// Keyed by the body's address and length. The entry keeps the body alive, so its address cannot be reused.
-    bodies: HashMap<(usize, usize), (Bytes, DeflatedBody)>,
+    /// Each entry keeps its body alive, so that the address cannot be reused.
+    bodies: HashMap<BodyKey, (Bytes, DeflatedBody)>,
     /// The keys of `bodies`, oldest first.
-    order: VecDeque<(usize, usize)>,
+    order: VecDeque<BodyKey>,
     /// The total size of the cached bodies, before deflating.
     bytes: usize,
 }
@@ -91,6 +98,19 @@ struct Deflaters {
     last_ticket: u64,
 }
 
+impl Deflaters {
+    /// Takes the deflater with this ticket. Otherwise takes the front one, if it has no owner or the pool is full.
+    fn take(&mut self, ticket: Option<NonZeroU64>) -> Option<Deflater> {
+        let idle = &mut self.idle;
+        let own_index = ticket.and_then(|_| idle.iter().rposition(|deflater| deflater.ticket == ticket));
+        let may_take_front =
+            idle.len() == IDLE_MAX || idle.front().is_some_and(|first| first.ticket.is_none());
+        own_index
+            .or(may_take_front.then_some(0))
+            .and_then(|index| idle.remove(index))
+    }
+}
+
 /// A context and the buffer that it fills.
 struct Deflater {
     /// Identifies the context to the connection that used it last. `None` if no connection wants it back.
@@ -100,14 +120,14 @@ struct Deflater {
 }
 
 /// Deflates the messages to one client.
-pub(crate) struct Deflating {
+pub(crate) struct ClientCompressor {
     pool: Arc<DeflatePool>,
     agreement: Agreement,
     /// The ticket of the context whose history matches the end of the client's window, if there is one.
     ticket: Option<NonZeroU64>,
 }
 
-impl Deflating {
+impl ClientCompressor {
     pub(crate) fn new(pool: Arc<DeflatePool>, agreement: Agreement) -> Self {
         Self {
             pool,
@@ -133,24 +153,24 @@ impl Deflating {
         // A shared body enters the client's window but not our context, so sending one gives up the ticket.
         let ticket = self.ticket.take();
 
+        let parts @ [.., closing_bracket] = frame.parts();
+
         // A shared body is deflated with the largest window. It suits a client with a smaller window only if no
-        // reference in it can reach further back than that. `parts()[2]` is the closing bracket.
+        // reference in it can reach further back than that.
         if let Frame::Event {
             head,
             body,
             live: true,
         } = frame
             && body.len().min(WINDOW_MAX) <= window
-            && let Some(deflated) = self.pool.deflate_shared(head.as_bytes(), body, frame.parts()[2])
+            && let Some(deflated) = self.pool.deflate_shared(head.as_bytes(), body, closing_bracket)
             && deflated.len() < len
         {
             send(&deflated);
             return Sent::Shared;
         }
 
-        let deflater = self
-            .pool
-            .deflate_in_context(ticket, frame.parts(), window, is_private);
+        let deflater = self.pool.deflate_in_context(ticket, parts, window, is_private);
         let is_smaller = deflater.out.len() < len;
         if is_smaller {
             send(&deflater.out);
@@ -164,7 +184,7 @@ impl Deflating {
     }
 }
 
-/// What [`Deflating::deflate`] has sent.
+/// What [`ClientCompressor::deflate`] has sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sent {
     /// The caller has to send the frame uncompressed.
@@ -193,16 +213,7 @@ impl DeflatePool {
         window: usize,
         is_private: bool,
     ) -> Deflater {
-        let pooled = {
-            let idle = &mut self.deflaters.lock().idle;
-            let own_index = ticket.and_then(|_| idle.iter().rposition(|deflater| deflater.ticket == ticket));
-            // Otherwise take the front deflater, if it has no owner or the pool is full. Failing that, create one.
-            let may_take_front =
-                idle.len() == IDLE_MAX || idle.front().is_some_and(|first| first.ticket.is_none());
-            own_index
-                .or(may_take_front.then_some(0))
-                .and_then(|index| idle.remove(index))
-        };
+        let pooled = self.deflaters.lock().take(ticket);
         let mut deflater = pooled.unwrap_or_else(|| Deflater {
             ticket: None,
             context: Context::default(),
@@ -274,7 +285,10 @@ impl DeflatePool {
     /// Returns the cache entry for a body, and adds an empty one if there is none.
     fn shared(&self, body: &Bytes) -> DeflatedBody {
         let SharedBodies { bodies, order, bytes } = &mut *self.shared.lock();
-        let key = (body.as_ptr() as usize, body.len());
+        let key = BodyKey {
+            address: body.as_ptr() as usize,
+            len: body.len(),
+        };
         if let Some((_, deflated)) = bodies.get(&key) {
             return Arc::clone(deflated);
         }

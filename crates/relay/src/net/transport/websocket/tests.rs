@@ -15,7 +15,8 @@ use tokio::{
 };
 
 use super::{
-    DeflatePool, Deflating, WebSocketOptions, WebSocketSink, WebSocketSource, deflate::Agreement, split,
+    ClientCompressor, DeflatePool, WebSocketOptions, WebSocketSink, WebSocketSource, deflate::Agreement,
+    split,
 };
 use crate::net::{
     transport::{Incoming, Sink, Source},
@@ -33,7 +34,7 @@ async fn connection(already: Vec<u8>) -> (WebSocketSource, WebSocketSink, TcpStr
     let (client, server) = tokio::join!(TcpStream::connect(address), listener.accept());
     let settings = WebSocketOptions {
         message_max: 1 << 20,
-        deflate: Some(Deflating::new(
+        deflate: Some(ClientCompressor::new(
             Arc::default(),
             Agreement {
                 window_bits: 15,

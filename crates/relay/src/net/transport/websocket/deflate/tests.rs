@@ -8,7 +8,7 @@ use esker_nostr::Keys;
 use esker_testing::{random::Random, thorough::scaled};
 use flate2::{Decompress, FlushDecompress};
 
-use super::{Agreement, DeflatePool, Deflating, IDLE_MAX, SHARED_BYTES, Sent, TAIL};
+use super::{Agreement, ClientCompressor, DeflatePool, IDLE_MAX, SHARED_BYTES, Sent, TAIL};
 use crate::net::transport::websocket::Violation;
 
 fn deflate(pool: &DeflatePool, parts: &[&[u8]]) -> Vec<u8> {
@@ -120,14 +120,14 @@ const BROWSER: Agreement = Agreement {
 
 /// A connection whose client inflates with zlib, and has no more window than it asked for.
 struct Client {
-    deflating: Deflating,
+    deflating: ClientCompressor,
     zlib: Decompress,
 }
 
 impl Client {
     fn new(pool: &Arc<DeflatePool>, agreement: Agreement) -> Self {
         Self {
-            deflating: Deflating::new(Arc::clone(pool), agreement),
+            deflating: ClientCompressor::new(Arc::clone(pool), agreement),
             zlib: Decompress::new_with_window_bits(false, agreement.window_bits.max(9)),
         }
     }
