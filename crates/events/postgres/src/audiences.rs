@@ -132,7 +132,8 @@ impl Audiences for PostgresStore {
 
     fn reconcile_public(&self, step: Reconcile, others: Vec<Item>) -> BoxFuture<'_, Result<Answer, Error>> {
         Box::pin(async move {
-            let answer = sums::answer(self.database(), &step, others, self.expired_by()).await;
+            let answer =
+                sums::reconciliation::answer(self.database(), &step, others, self.expired_by()).await;
             // The outer error is the database's, and the inner one is the reconciliation's.
             Ok(answer.map_err(error)??)
         })

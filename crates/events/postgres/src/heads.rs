@@ -73,7 +73,7 @@ impl Path {
             .map(|(index, value, kind)| Self { index, value, kind })
     }
 
-    /// Adding 1 distinguishes kind 0 from any kind.
+    /// Identifies the path in the hash tables of [`Invalidations`]. Adding 1 tells kind 0 from any kind.
     fn change_hash(self) -> i64 {
         self.value ^ self.kind.map_or(0, |kind| i64::from(kind) + 1)
     }
@@ -131,6 +131,13 @@ pub(crate) struct Head {
     pub(crate) end: SortKey,
 }
 
+impl Head {
+    /// The number of keys above `from`, which a request skips.
+    fn newer_than(&self, from: SortKey) -> usize {
+        self.keys.partition_point(|key| sort_key(*key) > from)
+    }
+}
+
 /// A request for the newest keys of some values and kinds of one index.
 pub(crate) struct HeadRequest {
     pub(crate) index: HeadIndex,
@@ -178,13 +185,6 @@ pub(crate) enum CacheMiss {
     Unsuited,
 }
 
-impl Head {
-    /// The number of keys above `from`, which a request skips.
-    fn newer_than(&self, from: SortKey) -> usize {
-        self.keys.partition_point(|key| sort_key(*key) > from)
-    }
-}
-
 /// The most keys that one merge looks at, because it cannot yield to other tasks. An event with many tags is in many
 /// heads, so the requests' limits do not bound that number.
 const MAX_STEPS: usize = 20_000;
@@ -216,22 +216,22 @@ impl Weighter<(HeadIndex, i64), HeadsByKind> for HeadWeighter {
 /// The head cache of one open store.
 pub(crate) struct HeadCache {
     /// The heads of each index and value. Outdated ones stay until they are replaced or evicted.
-    known: Cache<(HeadIndex, i64), HeadsByKind, HeadWeighter>,
-    /// The changes that invalidate heads. `None` until a query needs heads, and after a gap in the changes.
-    log: RwLock<Option<Invalidations>>,
-    /// The size of each table of changes.
+    entries: Cache<(HeadIndex, i64), HeadsByKind, HeadWeighter>,
+    /// `None` until a query needs heads, and after a gap in the changes.
+    invalidations: RwLock<Option<Invalidations>>,
+    /// The size of each hash table in `invalidations`.
     buckets: usize,
     secret: Secret,
 }
 
 impl HeadCache {
-    /// Keeps heads up to a number of bytes. An eighth of them is for the five tables of changes.
+    /// Keeps heads up to a number of bytes. An eighth of them is for the five hash tables of [`Invalidations`].
     pub(crate) fn new(bytes: u64, secret: Secret) -> Self {
         let count = |size: u64| usize::try_from(bytes / size).unwrap_or(usize::MAX).max(1);
         Self {
             // The first argument only estimates the number of entries.
-            known: Cache::with_weighter(count(2 * ENTRY_BYTES), bytes - bytes / 8, HeadWeighter),
-            log: RwLock::default(),
+            entries: Cache::with_weighter(count(2 * ENTRY_BYTES), bytes - bytes / 8, HeadWeighter),
+            invalidations: RwLock::default(),
             buckets: count(8 * 5 * size_of::<i64>() as u64),
             secret,
         }
@@ -239,33 +239,36 @@ impl HeadCache {
 
     /// The version up to which the log was followed.
     pub(crate) fn followed(&self) -> Option<StoreVersion> {
-        let log = self.log.read().unwrap_or_else(PoisonError::into_inner);
+        let log = self.invalidations.read().unwrap_or_else(PoisonError::into_inner);
         log.as_ref().map(|log| log.to)
     }
 
     /// Follows the log from this version on. Older heads become invalid.
     pub(crate) fn begin_at(&self, version: StoreVersion) {
-        *self.log.write().unwrap_or_else(PoisonError::into_inner) =
+        *self.invalidations.write().unwrap_or_else(PoisonError::into_inner) =
             Some(Invalidations::new(version, self.buckets));
     }
 
     /// Records the changes with offsets in `after + 1..=up_to`.
     pub(crate) fn follow(&self, after: i64, up_to: i64, changes: &[Change]) {
-        let mut followed = self.log.write().unwrap_or_else(PoisonError::into_inner);
+        let mut followed = self.invalidations.write().unwrap_or_else(PoisonError::into_inner);
         // After a gap in the changes, no head can be trusted.
         followed.take_if(|log| log.to.offset < after);
         let Some(log) = &mut *followed else { return };
 
-        let known = log.to.offset;
-        for change in changes.iter().filter(|change| change.offset() > Some(known)) {
+        let followed_to = log.to.offset;
+        for change in changes
+            .iter()
+            .filter(|change| change.offset() > Some(followed_to))
+        {
             log.note(change, self.secret);
         }
-        log.to.offset = known.max(up_to);
+        log.to.offset = followed_to.max(up_to);
     }
 
     /// Caches heads of one value, and keeps those of its other kinds.
     pub(crate) fn keep(&self, index: HeadIndex, value: i64, mut heads: Vec<(Option<u16>, Head)>) {
-        let known = self.known.peek(&(index, value));
+        let known = self.entries.peek(&(index, value));
         if let Some(known) = known.filter(|known| known.len() <= MAX_KINDS) {
             heads.extend(known.iter().cloned());
         }
@@ -273,7 +276,7 @@ impl HeadCache {
         // The sort is stable, so a new head wins over an old one of the same kind.
         heads.sort_by_key(|(kind, _)| *kind);
         heads.dedup_by_key(|(kind, _)| *kind);
-        self.known.insert((index, value), heads.into());
+        self.entries.insert((index, value), heads.into());
     }
 
     /// Serves each request from the cache. All results are as of the returned version, which is `None` if the log is
@@ -282,10 +285,10 @@ impl HeadCache {
         &self,
         requests: &[HeadRequest],
     ) -> (Option<StoreVersion>, Vec<Result<Vec<Key>, CacheMiss>>) {
-        let log = self.log.read().unwrap_or_else(PoisonError::into_inner);
-        let mut steps = MAX_STEPS;
+        let log = self.invalidations.read().unwrap_or_else(PoisonError::into_inner);
+        let mut steps_left = MAX_STEPS;
         let keys = |request: &HeadRequest| match &*log {
-            Some(log) => self.keys(log, request, &mut steps),
+            Some(log) => self.serve(log, request, &mut steps_left),
             None => Err(CacheMiss::Unknown(request.paths())),
         };
         (
@@ -302,7 +305,7 @@ impl HeadCache {
         found: &[Result<Vec<Key>, CacheMiss>],
         then: StoreVersion,
     ) -> Option<StoreVersion> {
-        let log = self.log.read().unwrap_or_else(PoisonError::into_inner);
+        let log = self.invalidations.read().unwrap_or_else(PoisonError::into_inner);
         let log = log
             .as_ref()
             .filter(|log| log.to.includes(then) && found.iter().all(Result::is_ok))?;
@@ -317,50 +320,16 @@ impl HeadCache {
     }
 
     /// Serves one request from the heads, if all of them are valid and long enough.
-    fn keys(
+    fn serve(
         &self,
         log: &Invalidations,
         request: &HeadRequest,
-        steps: &mut usize,
+        steps_left: &mut usize,
     ) -> Result<Vec<Key>, CacheMiss> {
-        // Look up the heads. A request that begins below the end of one of them is too deep in the result for the
-        // cache.
-        let mut known = Vec::with_capacity(request.values.len());
-        for &value in &request.values {
-            let heads = self.known.get(&(request.index, value)).unwrap_or_default();
-            let ends_above = |(kind, head): &(Option<u16>, Head)| {
-                head.end > request.from && request.kinds.binary_search(kind).is_ok()
-            };
-            if heads.iter().any(ends_above) {
-                return Err(CacheMiss::Unsuited);
-            }
-            known.push((value, heads));
-        }
+        let entries = self.entries_of(request)?;
+        let mut heads = valid_heads(log, request, &entries)?;
+        let keys = log.newest(&heads, request, steps_left)?;
 
-        // Keep the valid heads. A path that is known to be empty needs no merging.
-        let mut heads = Vec::new();
-        let mut unknown = Vec::new();
-        let mut last_added = log.last_added(request).into_iter();
-        for (value, own) in &known {
-            for (path, added) in request.paths_of(*value).zip(&mut last_added) {
-                let head = own
-                    .binary_search_by_key(&path.kind, |(kind, _)| *kind)
-                    .map(|position| &own[position].1);
-                match head
-                    .ok()
-                    .filter(|head| log.to.includes(head.read_at) && added <= head.read_at.offset)
-                {
-                    Some(head) if head.keys.is_empty() && head.end == EXHAUSTED => {}
-                    Some(head) => heads.push((path, head)),
-                    None => unknown.push(path),
-                }
-            }
-        }
-        if !unknown.is_empty() {
-            return Err(CacheMiss::Unknown(unknown));
-        }
-
-        let keys = log.newest(&heads, request, steps)?;
         // The result ends at its last key if it has reached the limit, and otherwise just below `since`.
         let before_since = request.since.checked_sub(1).map_or(EXHAUSTED, SortKey::top_of);
         let end = keys
@@ -377,6 +346,55 @@ impl HeadCache {
                 end,
             }),
         }
+    }
+
+    /// Looks up the heads of each of the request's values. Fails if the request begins below the end of one, because it
+    /// is then too deep in its result for the cache.
+    fn entries_of(&self, request: &HeadRequest) -> Result<Vec<(i64, HeadsByKind)>, CacheMiss> {
+        let mut entries = Vec::with_capacity(request.values.len());
+        for &value in &request.values {
+            let heads = self.entries.get(&(request.index, value)).unwrap_or_default();
+            let ends_above = |(kind, head): &(Option<u16>, Head)| {
+                head.end > request.from && request.kinds.binary_search(kind).is_ok()
+            };
+            if heads.iter().any(ends_above) {
+                return Err(CacheMiss::Unsuited);
+            }
+            entries.push((value, heads));
+        }
+        Ok(entries)
+    }
+}
+
+/// Picks the head of each of the request's paths from `entries`, and leaves out the paths that are known to be empty.
+/// Fails with the paths whose head is missing or outdated.
+fn valid_heads<'e>(
+    log: &Invalidations,
+    request: &HeadRequest,
+    entries: &'e [(i64, HeadsByKind)],
+) -> Result<Vec<(Path, &'e Head)>, CacheMiss> {
+    let mut heads = Vec::new();
+    let mut unknown = Vec::new();
+    let mut last_added = log.last_added(request).into_iter();
+    for (value, by_kind) in entries {
+        for (path, added_at) in request.paths_of(*value).zip(&mut last_added) {
+            let head = by_kind
+                .binary_search_by_key(&path.kind, |(kind, _)| *kind)
+                .map(|position| &by_kind[position].1);
+            match head
+                .ok()
+                .filter(|head| log.to.includes(head.read_at) && added_at <= head.read_at.offset)
+            {
+                Some(head) if head.keys.is_empty() && head.end == EXHAUSTED => {}
+                Some(head) => heads.push((path, head)),
+                None => unknown.push(path),
+            }
+        }
+    }
+    if unknown.is_empty() {
+        Ok(heads)
+    } else {
+        Err(CacheMiss::Unknown(unknown))
     }
 }
 

@@ -28,6 +28,7 @@
 //!
 //! In `queries/`:
 //!
+//! - `candidates.rs` runs the scans of all filters, in the cached heads or on the server.
 //! - `plan.rs` chooses a filter's *plan*: the index scans that together find all its matches. `index_scan.rs` writes
 //!   them in SQL. A *path* is the range of an index under one author, tag or id and one kind.
 //! - `source.rs` sends the statements to the primary, to a replica or to a write's own transaction.

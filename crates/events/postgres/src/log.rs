@@ -29,6 +29,8 @@ use crate::{fail_over, shared::SharedState, writing::stored};
 /// The stored epoch is combined by XOR (`#`) with the table's OID, so that a restored dump gets a new epoch.
 const STATE: &str = "SELECT epoch # tableoid::bigint, last_offset, forgotten_to, resumed_at, \
     (timeline <> {schema}.timeline()) IS TRUE FROM {schema}.event_log";
+/// The last column of `STATE`.
+const HAS_FAILED_OVER: usize = 4;
 
 /// A fragment for [`next_changes`]: the events after the offset `$1` and the removals after the offset `$2`, both up to
 /// the offset `$3`, and at most `$4` of each. `l` is the enclosing query's name for the row of `event_log`, so a null
@@ -108,13 +110,14 @@ pub(crate) fn only_row(rows: &[Row]) -> Result<&Row, Error> {
         .ok_or_else(|| Error::Damaged("the log has no row".to_owned()))
 }
 
-/// Reads the log's state. After a fail-over, it first resumes the log, so that no reader is ahead of its end.
+/// Reads the log's state. After a fail-over, it first *resumes* the log, which makes the offsets jump past any
+/// that were lost, so that no reader is ahead of its end.
 pub(crate) async fn state(database: &Database) -> Result<LogState, Error> {
     let mut rows = read_row(database, STATE).await?;
-    let has_failed_over: bool = only_row(&rows)?.get(4);
-    // This caller has seen no offset that the jump must pass. Resuming fails for a database role that may only read,
-    // and the next write then resumes the log.
-    if has_failed_over && fail_over::resume(database, 0).await.is_ok() {
+    let has_failed_over: bool = only_row(&rows)?.get(HAS_FAILED_OVER);
+    let highest_offset_seen = 0;
+    // Resuming fails for a database role that may only read, and the next write then resumes the log.
+    if has_failed_over && fail_over::resume(database, highest_offset_seen).await.is_ok() {
         rows = read_row(database, STATE).await?;
     }
     LogState::of(&rows)
@@ -129,9 +132,8 @@ pub(crate) async fn end(database: &Database) -> Result<LogPosition, Error> {
 pub(crate) struct ChangePage {
     pub(crate) state: LogState,
     pub(crate) changes: Vec<Change>,
-    /// The offset after which no change is missing. It is later than the requested one if removals were forgotten.
-    /// From this, the callers of `changes_for_observers` learn that their cache has missed changes. `page` ignores it,
-    /// and checks the reader's position against `forgotten_to` instead.
+    /// The offset after which `changes` is complete. It is later than the requested one if removals were forgotten,
+    /// which tells a cache that it has missed changes.
     pub(crate) after: i64,
     /// The offset up to which `changes` is complete.
     pub(crate) up_to: i64,
@@ -182,7 +184,7 @@ async fn read_changes(
     // The row that has only the state is no change.
     let found = rows.iter().filter(|row| row.get::<_, Option<i64>>(SEQ).is_some());
     let changes = found
-        .filter_map(|row| change(row, damage))
+        .filter_map(|row| decode_change(row, damage))
         .collect::<Result<Vec<_>, _>>()?;
 
     // A page that has reached a limit is complete only up to its last row.
@@ -205,9 +207,9 @@ fn json_bytes(rows: &[Row]) -> usize {
 
 /// Decodes a change, or returns `None` if it is damaged. A removal with an unknown reason counts as erased. This
 /// function reports neither that nor a damaged id, which the store's integrity check finds.
-fn change(row: &Row, damage: &Damage) -> Option<Result<Change, Error>> {
+fn decode_change(row: &Row, damage: &Damage) -> Option<Result<Change, Error>> {
     let Some(reason) = row.get(REASON) else {
-        return accepted(row, damage);
+        return decode_accepted(row, damage);
     };
     Some(Ok(Change::Removed(Removal {
         offset: row.get(SEQ),
@@ -218,7 +220,7 @@ fn change(row: &Row, damage: &Damage) -> Option<Result<Change, Error>> {
 }
 
 /// Decodes an accepted event, or returns `None` if it is damaged. An ephemeral event is reported without an offset.
-fn accepted(row: &Row, damage: &Damage) -> Option<Result<Change, Error>> {
+fn decode_accepted(row: &Row, damage: &Damage) -> Option<Result<Change, Error>> {
     Some(stored::parse(stored::intact(row, damage)?).map(|event| {
         let offset = (!kind::is_ephemeral(event.kind())).then(|| row.get("seq"));
         Change::Accepted(Accepted { offset, event })
@@ -258,33 +260,20 @@ pub(crate) async fn page(
         removals_after: after.map(|after| after.removals_after()),
         until: i64::MAX,
     };
-    let next = read_changes(shared, ACCEPTED_AND_REMOVED, range, limits);
     let ChangePage {
-        state: LogState {
-            end,
-            forgotten_to,
-            resumed_at,
-        },
+        state,
         changes,
         up_to,
         ..
-    } = next.await?;
+    } = read_changes(shared, ACCEPTED_AND_REMOVED, range, limits).await?;
 
+    let end = state.end;
     let position = after.unwrap_or_else(|| LogPosition::start(end.epoch(), end.offset()));
 
-    // `removals_after` is the higher of the position's two offsets. The position belongs to another log in three cases:
-    // 1. Its epoch differs.
-    // 2. It is beyond the end of the log.
-    // 3. It is among the offsets that a jump has skipped, so the reader has seen commits that were lost. No jump has
-    //    skipped an offset from `resumed_at` on, so that comparison usually saves the query of `fork`.
-    if position.epoch() != end.epoch()
-        || position.removals_after() > end.offset()
-        || position.removals_after() < resumed_at
-            && fail_over::fork(&shared.database, position).await?.is_some()
-    {
+    if is_of_other_log(&shared.database, position, &state).await? {
         return Ok(LogPage::StartAgain(Gap::OtherLog));
     }
-    if position.removals_after() < forgotten_to {
+    if position.removals_after() < state.forgotten_to {
         return Ok(LogPage::StartAgain(Gap::Forgotten));
     }
 
@@ -293,6 +282,17 @@ pub(crate) async fn page(
         next: position.at(up_to),
         is_end: up_to >= end.offset(),
     })
+}
+
+/// Returns `true` if the position has another epoch, lies beyond the log's end, or lies among the offsets that a jump has
+/// skipped. In the last case, its reader has seen commits that were lost.
+async fn is_of_other_log(database: &Database, position: LogPosition, log: &LogState) -> Result<bool, Error> {
+    let highest_seen = position.removals_after();
+    if position.epoch() != log.end.epoch() || highest_seen > log.end.offset() {
+        return Ok(true);
+    }
+    // No jump has skipped an offset from `resumed_at` on, which usually saves the query.
+    Ok(highest_seen < log.resumed_at && fail_over::fork(database, position).await?.is_some())
 }
 
 /// Reads the stored events at `offsets`, and stops once their JSON reaches `bytes`.
@@ -310,7 +310,7 @@ pub(crate) async fn accepted_at(
             .database
             .read_planned(Planner::ByIndex, Duration::MAX, ACCEPTED_AT, &parameters)
             .await?;
-        let intact = rows.iter().filter_map(|row| accepted(row, &shared.damage));
+        let intact = rows.iter().filter_map(|row| decode_accepted(row, &shared.damage));
         let mut intact = intact.collect::<Result<Vec<_>, _>>()?;
 
         // Damaged events do not count towards `bytes`, so another query makes up for them.

@@ -45,6 +45,7 @@ use esker_nostr::{Canonical, EventFields, Filter};
 
 use self::candidates::Candidates;
 pub(crate) use self::{
+    index_only::OutlineProgress,
     source::Source,
     store_version::{RouteRequest, VersionRequest},
 };
@@ -138,14 +139,14 @@ impl<'w> QueryExecutor<'w> {
     }
 
     /// Runs one round and advances the progress. A round without events need not be the last.
-    pub(crate) async fn next(
+    pub(crate) async fn run_round(
         &mut self,
         source: &mut Source<'_>,
         wanted: RoundLimits,
     ) -> Result<Round, Error> {
         let mut round = Round::default();
         let knew_audiences = self.shared.knows_audiences();
-        let Some(candidates) = self.candidates(source, wanted).await? else {
+        let Some(candidates) = self.find_candidates(source, wanted).await? else {
             // No filter can match, but even an empty result must report its offset.
             if self.progress.as_of.is_none() {
                 let newest = source.select(NEWEST_OFFSET, &Parameters::default()).await?;
@@ -163,29 +164,30 @@ impl<'w> QueryExecutor<'w> {
 
         // A replica that supplies the texts must have all changes up to this offset.
         source.needs(candidates.newest_offset);
-        let texts = self.texts(source, &candidates.keys, wanted).await?;
-        let before = self.progress.after;
-        let read = texts.len();
-        round.more = !self.take_matches(&candidates, texts, wanted, &mut round.events);
+        let texts = self.fetch_texts(source, &candidates.keys, wanted).await?;
+        let cursor_before = self.progress.after;
+        let fetched = texts.len();
+        let is_complete = self.take_matches(&candidates, texts, wanted, &mut round.events);
+        round.more = !is_complete;
 
         // If fewer than half of the candidates were returned, read more next time. A feed scan that stops early leaves
         // candidates for the next round, which says nothing about how many of them match.
-        if round.events.len() * 2 < read && !candidates.used_feed_scan {
+        if round.events.len() * 2 < fetched && !candidates.used_feed_scan {
             self.overfetch = self.overfetch.saturating_mul(4).min(MAX_CANDIDATES);
         }
-
         self.spare = SPARE_CANDIDATES;
 
         // A round that has not moved the cursor is stuck among candidates with one sort key, and needs higher limits.
         // While feed scans are tried, the limits stay, because the next round scans by author instead.
-        let is_stuck = round.more && self.progress.after == before && !self.tries_feed_scan;
-        // Give up feed scans once a round returns fewer events than wanted although the result continues.
-        self.tries_feed_scan &= !round.more || round.events.len() >= wanted.events;
+        let is_stuck = round.more && self.progress.after == cursor_before && !self.tries_feed_scan;
         self.tie_factor = if is_stuck {
             self.tie_factor.saturating_mul(8)
         } else {
             1
         };
+        if round.more && round.events.len() < wanted.events {
+            self.tries_feed_scan = false;
+        }
         Ok(round)
     }
 
@@ -202,16 +204,20 @@ impl<'w> QueryExecutor<'w> {
         number.saturating_mul(self.tie_factor)
     }
 
+    /// The candidates to read for this many events. The last one only shows whether the result continues.
+    fn candidate_limit(&self, events: usize) -> usize {
+        self.scaled(events.saturating_add(self.spare), MAX_CANDIDATES) + 1
+    }
+
     /// Fetches the JSON of the first candidates, within the round's limits. An event that was removed
     /// meanwhile is `None`.
-    async fn texts(
+    async fn fetch_texts(
         &self,
         source: &mut Source<'_>,
         keys: &[Key],
         wanted: RoundLimits,
     ) -> Result<Vec<Option<Stored>>, Error> {
-        let most = self.scaled(wanted.events.saturating_add(self.spare), MAX_CANDIDATES) + 1;
-        let keys = &keys[..keys.len().min(most)];
+        let keys = &keys[..keys.len().min(self.candidate_limit(wanted.events))];
         texts::of(self.shared, source, keys, self.scaled(wanted.bytes, MAX_BYTES)).await
     }
 
@@ -227,32 +233,33 @@ impl<'w> QueryExecutor<'w> {
         let Candidates {
             newest_offset,
             keys,
-            ends,
+            stopped_at,
             ..
         } = candidates;
         let as_of = *self.progress.as_of.get_or_insert(*newest_offset);
-        // The first candidate whose text was not fetched.
-        let next = keys.get(texts.len());
+        let first_unfetched = keys.get(texts.len());
         let mut texts = texts.into_iter();
-        // The filters that are still unfinished.
-        let mut open: Vec<usize> = (0..ends.len()).filter(|filter| ends[*filter].is_some()).collect();
+        let mut unfinished: Vec<usize> = (0..stopped_at.len())
+            .filter(|filter| stopped_at[*filter].is_some())
+            .collect();
         let mut bytes = 0;
 
         // A sort key has only the first 64 bits of the id. Candidates that share one form a group, which must
         // be read completely before it can be ordered by whole ids.
         for group in keys.chunk_by(|a, b| a.same_sort_key(*b)) {
-            // `end` is the newest sort key at which a scan of an unfinished filter has stopped.
-            let Some(end) = open.iter().filter_map(|filter| ends[*filter]).max() else {
+            let Some(first_stop) = unfinished.iter().filter_map(|filter| stopped_at[*filter]).max() else {
                 return true;
             };
             // Stop where a scan or the fetched texts ended, since this group may be incomplete.
-            if sort_key(group[0].in_order()) <= end || next.is_some_and(|next| next.same_sort_key(group[0])) {
+            if sort_key(group[0].in_order()) <= first_stop
+                || first_unfetched.is_some_and(|key| key.same_sort_key(group[0]))
+            {
                 return false;
             }
 
-            // `last` is the last position that this sort key can stand for. The cursor moves there once the group is
-            // finished, even if none of its events has matched.
-            let last = group[0].position();
+            // Once the group is finished, the cursor moves to the last position that its sort key can stand for, even if
+            // none of its events has matched.
+            let group_end = group[0].position();
             let mut group: Vec<(Key, Stored)> = group
                 .iter()
                 .zip(texts.by_ref())
@@ -266,10 +273,9 @@ impl<'w> QueryExecutor<'w> {
             for (key, Stored { json, .. }) in group {
                 let event = Canonical::new(&json);
                 let is_matching = |filter: &usize| self.progress.filters[*filter].matches(&event);
-                let matching: Vec<usize> = open.iter().copied().filter(is_matching).collect();
-                // An earlier round or page has covered this event.
-                let is_given = self.progress.after.is_some_and(|after| position(&event) <= after);
-                if matching.is_empty() || is_given {
+                let matching: Vec<usize> = unfinished.iter().copied().filter(is_matching).collect();
+                let is_behind_cursor = self.progress.after.is_some_and(|after| position(&event) <= after);
+                if matching.is_empty() || is_behind_cursor {
                     continue;
                 }
                 if events.len() >= wanted.events || !events.is_empty() && bytes >= wanted.bytes {
@@ -282,13 +288,15 @@ impl<'w> QueryExecutor<'w> {
                 for filter in matching {
                     self.progress.remaining[filter] -= 1;
                 }
-                open.retain(|filter| self.progress.remaining[*filter] > 0);
+                unfinished.retain(|filter| self.progress.remaining[*filter] > 0);
             }
-            self.progress.after = Some(last);
+            self.progress.after = Some(group_end);
         }
 
         // A scan that ended early may have missed events that come after all that were found.
-        open.iter().all(|filter| ends[*filter] == Some(EXHAUSTED))
+        unfinished
+            .iter()
+            .all(|filter| stopped_at[*filter] == Some(EXHAUSTED))
     }
 
     /// Returns `true` unless the event was stored after the query began, or is hidden as expired.

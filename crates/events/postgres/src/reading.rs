@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::{
     PostgresStore, figures,
-    queries::{QueryExecutor, Round, RoundLimits, Source},
+    queries::{OutlineProgress, QueryExecutor, Round, RoundLimits, Source},
     store::error,
 };
 
@@ -46,7 +46,7 @@ impl PostgresStore {
         }
 
         let round = executor
-            .next(&mut Source::pool(&self.shared, budget_left), wanted)
+            .run_round(&mut Source::pool(&self.shared, budget_left), wanted)
             .await;
         self.within_budget(round, *budget_left, &executor.progress.filters)
             .await
@@ -116,18 +116,21 @@ impl PostgresStore {
         let mut outline = Outline::new(&query.filters, detail);
         // An outline has no JSON, so one part may have as many matches as several pages.
         let most = query.limits.events.saturating_mul(Outline::PAGES);
-        let more = executor
-            .outline(
+        let progress = executor
+            .extend_outline(
                 &mut Source::pool(&self.shared, &mut budget_left),
                 &mut outline,
                 most,
             )
             .await;
 
-        // `None` means that the indexes cannot serve the query. Otherwise `more` says whether another part follows.
-        let Some(more) = self.within_budget(more, budget_left, &query.filters).await? else {
-            let spent = self.shared.options.query_budget.saturating_sub(budget_left);
-            return Ok(outline.with(self.read_page(Query { spent, ..query }, reach).await?));
+        let more = match self.within_budget(progress, budget_left, &query.filters).await? {
+            OutlineProgress::Complete => false,
+            OutlineProgress::Partial => true,
+            OutlineProgress::NeedsWholeEvents => {
+                let spent = self.shared.options.query_budget.saturating_sub(budget_left);
+                return Ok(outline.with(self.read_page(Query { spent, ..query }, reach).await?));
+            }
         };
 
         outline.as_of = executor.progress.as_of.unwrap_or_default();

@@ -39,6 +39,11 @@ const FINAL_DELIVERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// For this long after a commit, a health check needs no trial commit.
 const CONFIRMATION_VALID: Duration = Duration::from_secs(1);
 
+/// Changes nothing, but a read-only server, a missing privilege or a publication for logical replication can refuse it.
+const TRIAL_WRITE: &str = "WITH tags AS (DELETE FROM {schema}.event_tags WHERE false), \
+    events AS (DELETE FROM {schema}.events WHERE false) \
+    SELECT secret, {schema}.waits_for_standby() FROM {schema}.event_log";
+
 impl PostgresStore {
     /// Connects to a URL such as `postgres://user@host/database`, and brings the tables up to date
     /// (STORE-K04): see [`Database::open`].
@@ -210,13 +215,8 @@ impl EventStore for PostgresStore {
     }
 
     fn check_writable(&self) -> BoxFuture<'_, Result<(), Error>> {
-        // The statement changes nothing, but a read-only server, a missing privilege or a publication for
-        // logical replication can refuse it.
-        let trial = "WITH tags AS (DELETE FROM {schema}.event_tags WHERE false), \
-            events AS (DELETE FROM {schema}.events WHERE false) \
-            SELECT secret, {schema}.waits_for_standby() FROM {schema}.event_log";
         Box::pin(async move {
-            let rows = self.database().read(trial, &[]).await.map_err(error)?;
+            let rows = self.database().read(TRIAL_WRITE, &[]).await.map_err(error)?;
             let row = log::only_row(&rows).map_err(error)?;
 
             // Fail if another store has replaced the tables, or if this process's writes are stuck on a silent

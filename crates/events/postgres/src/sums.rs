@@ -1,26 +1,27 @@
-//! Stores the [sums of ids](esker_events_api::sums), and answers reconciliations from them (STORE-N02).
+//! Stores the [sums of ids](esker_events_api::sums) in `event_sums`, with one row for each span (STORE-N02).
+//! `reconciliation.rs` answers from them.
 //!
 //! The statement that writes a batch also adds its changes to the sums, and returns the spans that have become too
-//! large. The next write splits them.
+//! large. The next write splits them. To split or check a span, its sums are computed again from its events.
 //!
 //! The statements read only the first 200 bytes of an event's JSON, which include its id and time. They leave out the
 //! events of rooms by their negative indexed times.
 
 mod decimal;
+pub(crate) mod reconciliation;
 
-use esker_db_postgres::{Database, Error, HeldTransaction};
-use esker_events_api::{
-    Reconcile,
-    sums::{self, FIRST, PRIVATE, SPAN_MAX, SpanEvents, SpanStart, SpanSum, SumChanges, cut_span},
+use esker_db_postgres::{Error, HeldTransaction};
+use esker_events_api::sums::{
+    self, FIRST, PRIVATE, SPAN_MAX, SpanEvents, SpanStart, SpanSum, SumChanges, cut_span,
 };
 use esker_nostr::{
     Canonical,
-    negentropy::{Answer, Item, NegentropyError, Set, Step, Sum},
+    negentropy::{Item, Sum},
 };
 use tokio_postgres::{Row, types::Type};
 
 use self::decimal::{MODULUS, parse_sum, to_decimal};
-use crate::{BY_INDEX, parameters::Parameters};
+use crate::parameters::Parameters;
 
 const ALL_SPANS: &str = "SELECT time, id_prefix, events, total::text, private_events, private_total::text FROM {schema}.event_sums ORDER BY time, id_prefix";
 
@@ -28,14 +29,6 @@ const ALL_SPANS: &str = "SELECT time, id_prefix, events, total::text, private_ev
 const SPANS_FROM: &str = "SELECT time, id_prefix, events, total::text, private_events, private_total::text FROM {schema}.event_sums \
     WHERE (time, id_prefix) >= ($1, $2) ORDER BY time, id_prefix LIMIT 21";
 const SPANS_PER_CHECK: usize = 20;
-
-/// Selects the events outside rooms that have expired by `$1`.
-const EXPIRED: &str =
-    "SELECT kind, substring(json FOR 200) FROM {schema}.events WHERE expires <= $1 AND time >= 0";
-
-/// Selects the events of the kinds `$1` whose times are from `$2` to `$3`.
-const OF_KINDS: &str =
-    "SELECT substring(json FOR 200) FROM {schema}.events WHERE kind = ANY ($1) AND time BETWEEN $2 AND $3";
 
 /// Selects those of the spans that start at (`$1`, `$2`) which have more than `$3` events, with the next span's start.
 const TOO_LARGE: &str = "SELECT s.time, s.id_prefix, n.time, n.id_prefix \
@@ -50,13 +43,33 @@ const TOO_LARGE: &str = "SELECT s.time, s.id_prefix, n.time, n.id_prefix \
 /// The three branches select the events in the range's first second, in the seconds between, and in its last second.
 /// The third branch also covers a range within one second. `id_order` is the inverted id prefix, so its comparisons
 /// are reversed. `time + 0` is the expression of the index `events_by_time`, and makes the planner use that index.
-const BETWEEN: &str = "SELECT r.number, e.kind, e.json FROM unnest($1, $2, $3, $4) WITH ORDINALITY \
+const EVENTS_IN_RANGES: &str = "SELECT r.number, e.kind, e.json FROM unnest($1, $2, $3, $4) WITH ORDINALITY \
     r (time, id_order, end_time, end_order, number) CROSS JOIN LATERAL (\
     SELECT kind, substring(json FOR 200) AS json FROM {schema}.events WHERE time + 0 = r.time AND r.time < r.end_time \
     AND id_order <= r.id_order \
     UNION ALL SELECT kind, substring(json FOR 200) FROM {schema}.events WHERE time + 0 > r.time AND time + 0 < r.end_time \
     UNION ALL SELECT kind, substring(json FOR 200) FROM {schema}.events WHERE time + 0 = r.end_time AND id_order > r.end_order \
     AND (r.time < r.end_time OR id_order <= r.id_order)) e";
+
+/// The part of the order by time and id that a span covers.
+#[derive(Clone, Copy)]
+struct SpanBounds {
+    start: SpanStart,
+    /// The start of the next span. The newest span has none.
+    end: Option<SpanStart>,
+}
+
+impl SpanBounds {
+    fn exclusive_end(self) -> SpanStart {
+        self.end.unwrap_or(Item::END.into())
+    }
+
+    /// Divides the span's events into new spans, with their sums.
+    fn cut(self, events: SpanEvents) -> Vec<(SpanStart, SpanSum)> {
+        let is_newest = self.end.is_none();
+        cut_span(self.start, events, is_newest)
+    }
+}
 
 /// Builds the part of a statement that adds `changes` to the sums, and returns the changed spans.
 ///
@@ -92,7 +105,7 @@ pub(crate) async fn newest_span(transaction: &mut HeldTransaction) -> Result<Opt
 
 /// Builds the two result columns that [`too_large`] reads. `part` is the name that the statement's `WITH` clause gives
 /// to the SQL from [`update`].
-pub(crate) fn returning(part: &str) -> String {
+pub(crate) fn select_too_large(part: &str) -> String {
     let column = |name| {
         format!("ARRAY (SELECT {name} FROM {part} WHERE events > {SPAN_MAX} ORDER BY time, id_prefix)")
     };
@@ -101,7 +114,7 @@ pub(crate) fn returning(part: &str) -> String {
 
 /// The spans that a statement has made too large.
 ///
-/// `rows` is the statement's result, which has the two columns of `returning` only if sums have changed.
+/// `rows` is the statement's result, which has the two columns of [`select_too_large`] only if sums have changed.
 pub(crate) fn too_large(rows: &[Row]) -> Vec<SpanStart> {
     let Some(row) = rows.first().filter(|row| row.len() == 2) else {
         return Vec::new();
@@ -136,7 +149,7 @@ fn unnest_spans(spans: &[(SpanStart, SpanSum)], parameters: &mut Parameters<'_>)
 }
 
 /// Splits those of `spans` that still have more than `SPAN_MAX` events.
-pub(crate) async fn cut(transaction: &mut HeldTransaction, spans: &[SpanStart]) -> Result<(), Error> {
+pub(crate) async fn split_large(transaction: &mut HeldTransaction, spans: &[SpanStart]) -> Result<(), Error> {
     let times: Vec<i64> = spans.iter().map(|start| start.time).collect();
     let prefixes: Vec<i64> = spans.iter().map(|start| start.id_prefix).collect();
     let max_events = i64::try_from(SPAN_MAX).unwrap_or(i64::MAX);
@@ -155,26 +168,28 @@ pub(crate) async fn cut(transaction: &mut HeldTransaction, spans: &[SpanStart]) 
         })
     };
 
-    // A span's start and the next span's start. The newest span has no end.
-    let bounds = |row: &Row| Some((start(row, 0)?, start(row, 2)));
-    let spans: Vec<_> = found.iter().filter_map(bounds).collect();
-    if spans.is_empty() {
+    let bounds = |row: &Row| {
+        Some(SpanBounds {
+            start: start(row, 0)?,
+            end: start(row, 2),
+        })
+    };
+    let large: Vec<_> = found.iter().filter_map(bounds).collect();
+    if large.is_empty() {
         return Ok(());
     }
 
-    let end_of = |end: Option<SpanStart>| end.unwrap_or(Item::END.into());
-    let ranges: Vec<_> = spans.iter().map(|(start, end)| (*start, end_of(*end))).collect();
-    let events = read_events(transaction, &ranges).await?;
-    let spans: Vec<_> = spans
+    let events = read_events(transaction, &large).await?;
+    let pieces: Vec<_> = large
         .into_iter()
         .zip(events)
-        .flat_map(|((start, end), events)| cut_span(start, events, end.is_none()))
+        .flat_map(|(bounds, events)| bounds.cut(events))
         .collect();
-    put(transaction, &spans).await
+    put(transaction, &pieces).await
 }
 
 /// Merges adjacent spans that have lost so many events that they fit into one.
-pub(crate) async fn join(transaction: &mut HeldTransaction) -> Result<(), Error> {
+pub(crate) async fn merge_small(transaction: &mut HeldTransaction) -> Result<(), Error> {
     let (grown, gone) = sums::join(transaction.query(ALL_SPANS, &[]).await?.iter().map(read_span));
 
     let (times, prefixes): (Vec<i64>, Vec<i64>) =
@@ -221,24 +236,20 @@ pub(crate) async fn check(
         spans.insert(0, (FIRST, SpanSum::default()));
     }
 
-    // Each span ends where the next begins. The newest span has no end (`None`).
-    let starts = spans.iter().skip(1).map(|(start, _)| Some(*start));
-    let ends: Vec<_> = starts.chain([next]).collect();
-    let ranges = spans.iter().zip(&ends);
-    let ranges: Vec<_> = ranges
-        .map(|((start, _), end)| (*start, end.unwrap_or(Item::END.into())))
+    let later_starts = spans.iter().skip(1).map(|(start, _)| Some(*start));
+    let bounds: Vec<_> = spans
+        .iter()
+        .zip(later_starts.chain([next]))
+        .map(|(&(start, _), end)| SpanBounds { start, end })
         .collect();
+    let events_by_span = read_events(transaction, &bounds).await?;
 
     let mut problems = Vec::new();
-    for (((start, sum), end), mut events) in spans
-        .iter()
-        .zip(ends)
-        .zip(read_events(transaction, &ranges).await?)
-    {
-        if let Some(problem) = sums::problem(*start, sum, &mut events) {
+    for (((_, stored_sum), bounds), mut events) in spans.iter().zip(bounds).zip(events_by_span) {
+        if let Some(problem) = sums::problem(bounds.start, stored_sum, &mut events) {
             problems.push(problem);
             if repair {
-                put(transaction, &cut_span(*start, events, end.is_none())).await?;
+                put(transaction, &bounds.cut(events)).await?;
             }
         }
     }
@@ -260,18 +271,18 @@ fn read_span(row: &Row) -> (SpanStart, SpanSum) {
 /// The events of each range.
 async fn read_events(
     transaction: &mut HeldTransaction,
-    ranges: &[(SpanStart, SpanStart)],
+    ranges: &[SpanBounds],
 ) -> Result<Vec<SpanEvents>, Error> {
     // An `id_order` is the bitwise complement of an id prefix.
-    let column = |value: fn(&(SpanStart, SpanStart)) -> i64| ranges.iter().map(value).collect();
+    let column = |value: fn(&SpanBounds) -> i64| ranges.iter().map(value).collect();
     let mut parameters = Parameters::default();
-    parameters.bigints(column(|(start, _)| start.time));
-    parameters.bigints(column(|(start, _)| !start.id_prefix));
-    parameters.bigints(column(|(_, end)| end.time));
-    parameters.bigints(column(|(_, end)| !end.id_prefix));
+    parameters.bigints(column(|range| range.start.time));
+    parameters.bigints(column(|range| !range.start.id_prefix));
+    parameters.bigints(column(|range| range.exclusive_end().time));
+    parameters.bigints(column(|range| !range.exclusive_end().id_prefix));
 
     let mut spans = vec![SpanEvents::default(); ranges.len()];
-    for row in transaction.query(BETWEEN, &parameters.list()).await? {
+    for row in transaction.query(EVENTS_IN_RANGES, &parameters.list()).await? {
         let range = usize::try_from(row.get::<_, i64>(0) - 1).ok();
         let Some(span) = range.and_then(|range| spans.get_mut(range)) else {
             continue;
@@ -288,69 +299,4 @@ async fn read_events(
 /// Reads an event's time and id from a column that has the start of its canonical JSON.
 fn read_item(row: &Row, column: usize) -> Item {
     Item::of(&Canonical::new(row.get(column)))
-}
-
-/// Answers a message of a reconciliation from one snapshot. `others` are events of rooms, which the sums
-/// lack. Events that expire at `expired_by` or before are hidden.
-///
-/// `request` has the peer's message and the conditions on the events that are compared.
-pub(crate) async fn answer(
-    database: &Database,
-    request: &Reconcile,
-    others: Vec<Item>,
-    expired_by: Option<i64>,
-) -> Result<Result<Answer, NegentropyError>, Error> {
-    let mut snapshot = database.snapshot_with(BY_INDEX).await?;
-
-    // Collect the events that the sums include but the reconciliation must not: expired ones, and those of the kinds in
-    // `request.without`. If that list has all `PRIVATE` kinds, `request.sum` subtracts each span's private sum. Then
-    // `request.counts` is false for those kinds, so that their events are not subtracted twice.
-    let mut hidden = Vec::new();
-    if let Some(now) = expired_by {
-        let expired = snapshot.query(EXPIRED, &[(&now, Type::INT8)]).await?;
-        let is_counted =
-            |row: &&Row| u16::try_from(row.get::<_, i32>(0)).is_ok_and(|kind| request.counts(kind));
-        hidden.extend(expired.iter().filter(is_counted).map(|row| read_item(row, 1)));
-    }
-
-    let left_out = request.without.iter().filter(|kind| request.counts(**kind));
-    let kinds: Vec<i32> = left_out.map(|kind| i32::from(*kind)).collect();
-    if !kinds.is_empty() {
-        let since = request.since.unwrap_or(0).max(0);
-        let until = request.until.unwrap_or(i64::MAX);
-        let parameters = [
-            (&kinds as _, Type::INT4_ARRAY),
-            (&since as _, Type::INT8),
-            (&until as _, Type::INT8),
-        ];
-        let left_out = snapshot.query(OF_KINDS, &parameters).await?;
-        hidden.extend(left_out.iter().map(|row| read_item(row, 0)));
-    }
-
-    let spans = snapshot.query(ALL_SPANS, &[]).await?;
-    let sums = spans
-        .iter()
-        .map(read_span)
-        .map(|(start, sum)| (start.into(), request.sum(&sum)));
-    let mut set = Set::of_sums(sums, hidden)
-        .with(others)
-        .within(request.since, request.until);
-
-    // A step either answers the message, or names the spans whose events it needs first.
-    let answer = loop {
-        match request.step(&set) {
-            Ok(Step::Done(answer)) => break Ok(answer),
-            Ok(Step::Load(spans)) => {
-                let bounds = spans.iter().map(|span| set.bounds(*span));
-                let ranges: Vec<_> = bounds.map(|(start, end)| (start.into(), end.into())).collect();
-                for (span, events) in spans.into_iter().zip(read_events(&mut snapshot, &ranges).await?) {
-                    set.load(span, request.items(events));
-                }
-            }
-            Err(error) => break Err(error),
-        }
-    };
-
-    snapshot.rollback().await?;
-    Ok(answer)
 }

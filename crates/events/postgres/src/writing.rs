@@ -57,6 +57,11 @@ impl WriteState {
             large_spans: RwLock::default(),
         }
     }
+
+    fn replace_large_spans(&self, spans: Vec<SpanStart>) -> Vec<SpanStart> {
+        let mut large_spans = self.large_spans.write().unwrap_or_else(PoisonError::into_inner);
+        mem::replace(&mut *large_spans, spans)
+    }
 }
 
 /// Takes the write lock of all processes, and selects a [`LockedLog`]. Events must be read by a later statement,
@@ -112,7 +117,7 @@ struct WriteTurn<'w, T = HeldTransaction> {
     written: Vec<Change>,
     /// The changes that are not written yet.
     batch: Batch<'w>,
-    /// True if there is something to commit even without a change of the stored events.
+    /// True if the turn has written something other than events, so that it must commit even without a change of those.
     must_commit: bool,
     /// True if the store assigns audiences.
     has_audiences: bool,
@@ -158,15 +163,9 @@ impl SharedState {
         let first_offset = log.last_offset;
         self.note_audiences(log.has_audiences);
 
-        let large_spans = mem::take(
-            &mut *self
-                .writes
-                .large_spans
-                .write()
-                .unwrap_or_else(PoisonError::into_inner),
-        );
+        let large_spans = self.writes.replace_large_spans(Vec::new());
         if !large_spans.is_empty() {
-            sums::cut(&mut transaction, &large_spans).await?;
+            sums::split_large(&mut transaction, &large_spans).await?;
         }
 
         Ok(WriteTurn {
@@ -176,7 +175,7 @@ impl SharedState {
             resumed_at: log.resumed_at,
             first_facts,
             written: Vec::new(),
-            batch: self.batch(first_offset, log.indexes),
+            batch: self.new_batch(first_offset, log.indexes),
             must_commit: false,
             has_audiences: log.has_audiences,
             is_ahead_of_standby: log.waits_for_standby && first_offset > self.replicated.load(Relaxed),
@@ -185,24 +184,15 @@ impl SharedState {
     }
 
     /// Returns an empty batch whose changes follow `newest_offset`.
-    fn batch(&self, newest_offset: i64, indexes: IndexStates) -> Batch<'_> {
+    fn new_batch(&self, newest_offset: i64, indexes: IndexStates) -> Batch<'_> {
         Batch::new(newest_offset, &self.options, self.secret, indexes)
-    }
-
-    /// Notes the spans that a batch's statement has made too large.
-    fn note_large_spans(&self, rows: &[Row]) {
-        *self
-            .writes
-            .large_spans
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = sums::too_large(rows);
     }
 }
 
 impl WriteTurn<'_> {
     /// Writes the batch without committing, and begins another. A batch that the database refuses is rolled
     /// back and discarded.
-    async fn write(&mut self) -> Result<(), Error> {
+    async fn write_batch(&mut self) -> Result<(), Error> {
         let written = match self.batch.statement() {
             None => Ok(()),
             Some((sql, parameters)) => {
@@ -216,7 +206,7 @@ impl WriteTurn<'_> {
             self.transaction.query("ROLLBACK TO SAVEPOINT batch", &[]).await?;
             self.batch = self
                 .shared
-                .batch(self.batch.first_offset, self.batch.indexes.clone());
+                .new_batch(self.batch.first_offset, self.batch.indexes.clone());
             return Err(refused);
         }
 
@@ -230,15 +220,15 @@ impl WriteTurn<'_> {
         match turn.batch.statement() {
             Some((sql, parameters)) => {
                 let parameters = parameters.list();
-                let rows = if turn.batch.changes.iter().map(Change::json_bytes).sum::<usize>() > LARGE_UPLOAD
-                {
+                let json_bytes: usize = turn.batch.changes.iter().map(Change::json_bytes).sum();
+                let rows = if json_bytes > LARGE_UPLOAD {
                     let rows = transaction.query(&sql, &parameters).await?;
                     transaction.commit().await?;
                     rows
                 } else {
                     transaction.commit_with(&sql, &parameters).await?
                 };
-                turn.shared.note_large_spans(&rows);
+                turn.shared.writes.replace_large_spans(sums::too_large(&rows));
             }
 
             // Nothing has changed, and no standby has to confirm what the turn has read.
@@ -248,7 +238,7 @@ impl WriteTurn<'_> {
             None => transaction.commit().await?,
         }
 
-        turn.committed().await;
+        turn.announce_commit().await;
         Ok(())
     }
 }
@@ -276,12 +266,12 @@ impl<'w, T> WriteTurn<'w, T> {
     fn next_batch(&mut self) {
         let next = self
             .shared
-            .batch(self.batch.newest_offset, self.batch.indexes.clone());
+            .new_batch(self.batch.newest_offset, self.batch.indexes.clone());
         self.written.extend(mem::replace(&mut self.batch, next).changes);
     }
 
     /// Announces a commit to other processes, the caches and the observers.
-    async fn committed(mut self) {
+    async fn announce_commit(mut self) {
         // Tell the health checks that this turn is not stuck.
         self.shared.note_progress();
         // The commit has returned, so the standbys that it waits for have it.
@@ -312,10 +302,10 @@ impl<'w, T> WriteTurn<'w, T> {
 
         // Observers must first get what other processes committed before this write.
         while *self.known_offset < self.first_offset {
-            let told = self
+            let delivery = self
                 .shared
                 .deliver_next(&mut self.known_offset, self.first_offset);
-            if let Err(error) = told.await {
+            if let Err(error) = delivery.await {
                 tracing::warn!(%error, "events from this commit will reach live subscribers late");
                 return;
             }

@@ -7,27 +7,26 @@
 //!    write may have come between two snapshots.
 //! 2. `incomplete` and `stray` examine each suspect again in one transaction, and repair it if asked to.
 //!
-//! An event's *own row* presents the derived columns of the table `events` as an [`IndexRow`], so that they are
-//! compared like an index row.
+//! Besides its index rows, each event has an [*own row*](own_row), which stands for its derived columns in `events`.
+
+mod own_row;
 
 use std::{collections::HashMap, sync::Arc};
 
-use bytes::Bytes;
 use esker_db_postgres::{Error as DatabaseError, HeldTransaction};
 use esker_events_api::{
-    Address, BatchFacts, Check, Error,
+    BatchFacts, Check, Error,
     check::{Examined, Incomplete, IndexRow, Tables, forbidden},
     indexes::IndexStates,
-    keys::{self, Key, Secret},
     sums::SpanStart,
     vanish,
 };
 use esker_nostr::{Event, EventFields as _, kind};
 use tokio_postgres::{Row, types::Type};
 
+use self::own_row::{COLUMNS, EventRow, OWN_ROWS, WITH_LISTS};
 use super::{begin, end, snapshot};
 use crate::{
-    lists,
     parameters::{Parameters, with},
     rows,
     shared::SharedState,
@@ -36,33 +35,15 @@ use crate::{
     writing::{facts, stored::intact},
 };
 
-/// The table number of the events' own rows. It follows the numbers of the real index tables.
-///
-/// The columns are `time`, `id_order` (the tie-break by id), `author`, `kind`, `expires`, `address`, and the sum of the
-/// entries of the event's list, which serves as the list's checksum.
-const EVENT_COLUMNS: usize = rows::TABLES.len();
-
-const NEWEST: &str = "SELECT last_offset FROM {schema}.event_log";
-
-/// The columns of an [`EventRow`], from an event `e` and its [list](lists) `l`.
-const COLUMNS: &str = "e.seq, e.time, e.id_order, author, e.kind::bigint, coalesce(expires, 0), coalesce(address, 0), \
-    entries, json, mark, pubkey, id_rest, checksum, ((l.time, l.id_order, l.kind) <> (e.time, e.id_order, e.kind)) IS TRUE";
-/// Joins each event `e` with its list `l`, if it has one. `OFFSET 0` keeps it a lookup for each event.
-const WITH_LISTS: &str =
-    "LEFT JOIN LATERAL (SELECT * FROM {schema}.event_lists l WHERE l.seq = e.seq OFFSET 0) l ON true";
+const NEWEST_OFFSET: &str = "SELECT last_offset FROM {schema}.event_log";
 
 /// The events after the offset `$1`, at most 250 and about 4 MiB. `before` is the size of the earlier ones.
-const NEXT: &str = "SELECT * FROM (SELECT *, sum(octet_length(json)) OVER (ORDER BY seq ROWS UNBOUNDED PRECEDING) \
+const NEXT_EVENTS: &str = "SELECT * FROM (SELECT *, sum(octet_length(json)) OVER (ORDER BY seq ROWS UNBOUNDED PRECEDING) \
     - octet_length(json) AS before FROM (SELECT * FROM {schema}.events WHERE seq > $1 ORDER BY seq LIMIT 250) e) e \
     WHERE before < 4194304";
 
 /// Those of the offsets `$1` whose events were set aside.
 const SET_ASIDE: &str = "SELECT seq FROM {schema}.damaged_events WHERE seq = ANY ($1)";
-
-/// Rewrites the derived columns of the event `$1`, and deletes its list, which the caller inserts again.
-const SET_EVENT_COLUMNS: &str = "WITH lists AS (DELETE FROM {schema}.event_lists WHERE seq = $1) \
-    UPDATE {schema}.events SET time = $2, id_order = $3, author = $4, kind = $5::bigint::int, \
-    expires = nullif($6, 0), address = nullif($7, 0), mark = $8, id_rest = $9 WHERE seq = $1";
 
 /// The tables during one check.
 pub(super) struct CheckedTables<'w> {
@@ -73,7 +54,12 @@ impl Tables for CheckedTables<'_> {
     const NAMES: &'static [&'static str] = &[rows::name(0), rows::name(1), "events"];
 
     async fn newest(&self) -> Result<i64, Error> {
-        let rows = self.shared.database.read(NEWEST, &[]).await.map_err(error)?;
+        let rows = self
+            .shared
+            .database
+            .read(NEWEST_OFFSET, &[])
+            .await
+            .map_err(error)?;
         Ok(rows.first().map_or(0, |row| row.get(0)))
     }
 
@@ -82,7 +68,7 @@ impl Tables for CheckedTables<'_> {
     }
 
     async fn rows(&self, table: usize, after: Option<IndexRow>) -> Result<Vec<IndexRow>, Error> {
-        if table == EVENT_COLUMNS {
+        if table == OWN_ROWS {
             // The own rows were read with the events.
             return Ok(Vec::new());
         }
@@ -98,7 +84,7 @@ impl Tables for CheckedTables<'_> {
     }
 
     async fn incomplete(&self, seqs: Vec<i64>, repair: bool) -> Result<Vec<Incomplete>, Error> {
-        self.complete(&seqs, repair).await.map_err(error)
+        self.find_incomplete(&seqs, repair).await.map_err(error)
     }
 
     async fn stray(&self, rows: Vec<IndexRow>, repair: bool) -> Result<Vec<IndexRow>, Error> {
@@ -117,32 +103,18 @@ impl Tables for CheckedTables<'_> {
 }
 
 impl CheckedTables<'_> {
-    /// The rows that an event should have: its index rows, and last its own row.
+    /// The rows that an event should have: its index rows, and last its own row. A request to vanish has a row among the
+    /// requests only if this relay has honoured it.
     fn expected_rows(
         &self,
         indexes: &IndexStates,
         event: &Event,
         seq: i64,
-        is_honoured: bool,
+        is_honoured_vanish: bool,
     ) -> Vec<IndexRow> {
-        let Key { time, id_order, .. } = Key::of(event, seq);
         let secret = self.shared.secret;
-        let address = Address::of(event).map_or(0, |address| secret.address(&address));
-        let author = keys::author(event.pubkey());
-        let expires = event.expiration().unwrap_or_default();
-        let lists = lists::sum(&lists::entries(event, secret));
-        let own = [
-            time,
-            id_order,
-            author,
-            event.kind().into(),
-            expires,
-            address,
-            lists,
-        ];
-
-        let mut rows = rows::of(event, seq, (secret, indexes), is_honoured);
-        rows.push(IndexRow::new(EVENT_COLUMNS, seq, own));
+        let mut rows = rows::of(event, seq, (secret, indexes), is_honoured_vanish);
+        rows.push(own_row::expected(event, seq, secret));
         rows
     }
 
@@ -152,7 +124,7 @@ impl CheckedTables<'_> {
         let SharedState { options, secret, .. } = self.shared;
         let mut snapshot = snapshot(self.shared).await?;
         let indexes = crate::indexes::read(&mut snapshot).await?;
-        let next = format!("SELECT {COLUMNS} FROM ({NEXT}) e {WITH_LISTS} ORDER BY e.seq");
+        let next = format!("SELECT {COLUMNS} FROM ({NEXT_EVENTS}) e {WITH_LISTS} ORDER BY e.seq");
         let found = snapshot.query(&next, &[(&after, Type::INT8)]).await?;
         let mut examined: Vec<_> = found
             .iter()
@@ -171,6 +143,7 @@ impl CheckedTables<'_> {
             .filter_map(|examined| examined.event.clone())
             .map(Arc::new)
             .collect();
+        // Admission decides from these events, the *facts*, whether an event is forbidden.
         let mut stored = facts::fetch(&mut snapshot, &events, self.shared, None)
             .await?
             .stored;
@@ -192,30 +165,33 @@ impl CheckedTables<'_> {
 
     /// Returns each of these events that is stored and intact, with the rows that it lacks. A wrong own row counts as
     /// lacking. With `repair`, it also writes those rows.
-    async fn complete(&self, seqs: &[i64], repair: bool) -> Result<Vec<Incomplete>, DatabaseError> {
+    async fn find_incomplete(&self, seqs: &[i64], repair: bool) -> Result<Vec<Incomplete>, DatabaseError> {
         let mut transaction = begin(self.shared, repair).await?;
         let indexes = crate::indexes::read(&mut transaction).await?;
 
         let mut incomplete = Vec::new();
         let mut needed = Vec::new();
-        for (found, event) in stored(&mut transaction, seqs, self.shared).await?.into_values() {
+        for (stored_own, event) in read_events(&mut transaction, seqs, self.shared)
+            .await?
+            .into_values()
+        {
             // The relay may have had another URL when a request to vanish arrived. So its row is required only if the
             // request names all relays.
-            let mut rows = self.expected_rows(&indexes, &event, found.seq, vanish::names_all_relays(&event));
-            // The last row is the expected own row. It is kept only if it differs from the stored one, `found`.
-            let own = rows.pop().filter(|own| *own != found);
-            if repair && let Some(own) = &own {
-                repair_event_columns(&mut transaction, own, &event, self.shared.secret).await?;
+            let mut rows =
+                self.expected_rows(&indexes, &event, stored_own.seq, vanish::names_all_relays(&event));
+            let corrected_own = rows.pop().filter(|own| *own != stored_own);
+            if repair && let Some(own) = &corrected_own {
+                own_row::repair(&mut transaction, own, &event, self.shared.secret).await?;
             }
             needed.extend(rows);
             incomplete.push(Incomplete {
-                seq: found.seq,
+                seq: stored_own.seq,
                 id: event.id(),
-                missing: own.into_iter().collect(),
+                missing: corrected_own.into_iter().collect(),
             });
         }
 
-        let missing = missing(&mut transaction, &needed).await?;
+        let missing = missing_rows(&mut transaction, &needed).await?;
         if repair {
             let mut parameters = Parameters::default();
             let parts = rows::insert(&missing, &mut parameters);
@@ -240,7 +216,7 @@ impl CheckedTables<'_> {
         let mut transaction = begin(self.shared, repair).await?;
         let indexes = crate::indexes::read(&mut transaction).await?;
         let seqs: Vec<_> = rows.iter().map(|row| row.seq).collect();
-        let stored = stored(&mut transaction, &seqs, self.shared).await?;
+        let stored = read_events(&mut transaction, &seqs, self.shared).await?;
 
         // The rows that each stored event needs. The steps below drop from `rows` all that are not stray.
         let mut needed: HashMap<i64, Vec<IndexRow>> = HashMap::new();
@@ -253,7 +229,7 @@ impl CheckedTables<'_> {
         }
 
         // A row may have been removed with its event since the snapshot.
-        let gone = missing(&mut transaction, &rows).await?;
+        let gone = missing_rows(&mut transaction, &rows).await?;
         rows.retain(|row| !gone.contains(row));
 
         // A damaged request that was set aside keeps its rows, so that the events that it deleted cannot be stored
@@ -283,7 +259,7 @@ impl CheckedTables<'_> {
 }
 
 /// Reads the events with these offsets, each with its stored own row, by `seq`. Damaged events are left out.
-async fn stored(
+async fn read_events(
     transaction: &mut HeldTransaction,
     seqs: &[i64],
     SharedState { secret, damage, .. }: &SharedState,
@@ -300,12 +276,12 @@ async fn stored(
 }
 
 /// Those of the rows that the tables do not have.
-async fn missing(
+async fn missing_rows(
     transaction: &mut HeldTransaction,
     rows: &[IndexRow],
 ) -> Result<Vec<IndexRow>, DatabaseError> {
     let mut missing = Vec::new();
-    for table in 0..EVENT_COLUMNS {
+    for table in 0..OWN_ROWS {
         let mut parameters = Parameters::default();
         if let Some(sql) = rows::missing(table, rows, &mut parameters) {
             let found = transaction.query(&sql, &parameters.list()).await?;
@@ -326,88 +302,4 @@ async fn execute_parts(
     }
     let sql = format!("{} SELECT", with(parts));
     transaction.query(&sql, &parameters.list()).await.map(drop)
-}
-
-/// Writes the correct columns of an event from `row`, a row of `EVENT_COLUMNS`, and rebuilds its list.
-async fn repair_event_columns(
-    transaction: &mut HeldTransaction,
-    row: &IndexRow,
-    event: &Event,
-    secret: Secret,
-) -> Result<(), DatabaseError> {
-    let mut parameters = Parameters::default();
-    // The seventh column is the sum of the list, which is not stored.
-    for value in [row.seq].iter().chain(&row.columns[..6]) {
-        parameters.bigint(*value);
-    }
-    parameters.bigint(rows::mark(event.pubkey(), secret).into());
-    parameters.bytea(Some(rows::id_rest(event)));
-    transaction.query(SET_EVENT_COLUMNS, &parameters.list()).await?;
-    let mut parameters = Parameters::default();
-    let list = lists::insert([(row.seq, event)], secret, &mut parameters);
-    execute_parts(transaction, list.as_slice(), &parameters).await
-}
-
-/// A row of [`COLUMNS`]. An optional column is null in a row of an older release, or if the event has no list.
-struct EventRow<'r> {
-    seq: i64,
-    /// The first six columns of the own row.
-    derived: [i64; 6],
-    list_entries: Vec<i64>,
-    json: &'r [u8],
-    mark: Option<i32>,
-    list_pubkey: Option<&'r [u8]>,
-    id_rest: Option<&'r [u8]>,
-    /// True if the list has another time, id or kind than its event.
-    list_has_other_key: bool,
-}
-
-impl<'r> EventRow<'r> {
-    fn read(row: &'r Row) -> Self {
-        Self {
-            seq: row.get(0),
-            derived: [1, 2, 3, 4, 5, 6].map(|column| row.get(column)),
-            list_entries: row.get::<_, Option<Vec<i64>>>(7).unwrap_or_default(),
-            json: row.get(8),
-            mark: row.get(9),
-            list_pubkey: row.get(10),
-            id_rest: row.get(11),
-            list_has_other_key: row.get(13),
-        }
-    }
-
-    /// Builds the event's stored own row.
-    ///
-    /// The own row has no column for `mark`, `id_rest` or the details of the list. So any mismatch of those is reported
-    /// as a wrong sum of the list.
-    fn own_row(&self, secret: Secret) -> IndexRow {
-        let is_wrong = self.list_has_other_key
-            || Event::from_canonical(Bytes::copy_from_slice(self.json))
-                .is_ok_and(|event| self.contradicts(&event, secret));
-        // No real list has the sum `i64::MIN`, so that value forces a mismatch.
-        let sum = if is_wrong {
-            i64::MIN
-        } else {
-            lists::sum(&self.list_entries)
-        };
-        let [time, id_order, author, kind, expires, address] = self.derived;
-        IndexRow::new(
-            EVENT_COLUMNS,
-            self.seq,
-            [time, id_order, author, kind, expires, address, sum],
-        )
-    }
-
-    /// A null column is not compared. A list with a `pubkey` must have exactly the event's author and entries. A list
-    /// without one is from an older release, which stored only 32 bits of each entry.
-    fn contradicts(&self, event: &Event, secret: Secret) -> bool {
-        let entries = &self.list_entries;
-        self.mark
-            .is_some_and(|mark| mark != rows::mark(event.pubkey(), secret))
-            || self
-                .list_pubkey
-                .is_some_and(|key| key != event.pubkey().0 || *entries != lists::entries(event, secret))
-            || self.list_pubkey.is_none() && entries.iter().any(|entry| i32::try_from(*entry).is_err())
-            || self.id_rest.is_some_and(|rest| rest != rows::id_rest(event))
-    }
 }

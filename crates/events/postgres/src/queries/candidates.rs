@@ -1,23 +1,26 @@
-//! The first step of a round: plans each filter's index scans, and executes them in the head cache or on the server.
+//! The first step of a round: finds the *candidates*, which are the keys of the newest events that may match.
 //!
-//! The scans that the server executes share one statement. Each reports where it stopped, so that the round knows how
-//! far its candidates are complete.
+//! 1. Each unfinished filter gets a plan, which is a few index scans, for each half of the indexes that it may read.
+//! 2. The [head cache](crate::heads) serves the scans that it covers, if that is worthwhile.
+//! 3. The server runs all other scans in one statement.
+//!
+//! Every scan has a limit, so it may stop before the end of its range. The candidates record where, because the round
+//! may return events only down to there.
 
 use std::cmp::Reverse;
 
 use esker_db_postgres::Error;
 use esker_events_api::{
     audience::{Half, Reach, created_at},
-    indexes::IndexStates,
     keys::Key,
 };
 use esker_nostr::Filter;
 use tokio_postgres::Row;
 
 use super::{
-    MAX_CANDIDATES, QueryExecutor, RoundLimits, head_loader,
+    QueryExecutor, RoundLimits, head_loader,
     index_scan::{IndexScan, Range},
-    plan::plans,
+    plan::cheapest_plan,
     source::{Source, read_keys},
 };
 use crate::{
@@ -25,240 +28,11 @@ use crate::{
     parameters::Parameters,
 };
 
-/// To compare a filter's plans, the server counts at most this many rows of each scan.
-const PROBE_ROWS: usize = 1000;
 /// The most paths of a query that are merged from heads.
 const MAX_PATHS: usize = 8192;
 /// If some scans of a round need the server anyway, the remaining scans use the head cache only if they have more paths
 /// than this.
 const FEW_PATHS: usize = 32;
-
-impl QueryExecutor<'_> {
-    /// Finds the newest candidates of all filters. Returns `None` if every filter is finished.
-    pub(super) async fn candidates(
-        &mut self,
-        source: &mut Source<'_>,
-        wanted: RoundLimits,
-    ) -> Result<Option<Candidates>, Error> {
-        let mut parts = Vec::new();
-        for (index, filter) in self.progress.filters.iter().enumerate() {
-            let range = Range::after(self.progress.after, filter.since, filter.until);
-            let Some(range) = range.filter(|_| self.progress.is_open(index)) else {
-                continue;
-            };
-
-            let remaining = usize::try_from(self.progress.remaining[index]).unwrap_or(usize::MAX);
-            // The extra candidate shows whether the result continues.
-            let limit = self.scaled(
-                wanted.events.min(remaining).saturating_add(self.spare),
-                MAX_CANDIDATES,
-            ) + 1;
-
-            for &half in self.halves(index) {
-                let Some(range) = range.within(half) else { continue };
-                // If the reader sees only some rooms, the planner gets those rooms as a further tag condition.
-                let narrowed = Reach::at(&self.reach, index).narrowed(filter, half);
-                let scans = self
-                    .cheapest_plan(source, narrowed.as_ref().unwrap_or(filter), range)
-                    .await?;
-
-                // A head holds a path's first rows, and public rows come before those of rooms. So heads serve the
-                // rooms' half only in three cases, in which the scan has no public rows to get past: the reader's rooms
-                // are its only author or tag condition, or the filter has ids, or it has the room tag `h`.
-                let starts_at_head = half != Half::Rooms
-                    || narrowed.is_some()
-                        && filter.authors.is_none()
-                        && filter.tags.is_empty()
-                        && filter.tags_all.is_empty()
-                    || filter.ids.is_some()
-                    || filter.tags.iter().any(|tag| tag.name == 'h');
-                parts.extend(scans.into_iter().map(|scan| FilterScan {
-                    filter: index,
-                    has_heads: starts_at_head && scan.has_heads(),
-                    scan,
-                    range,
-                    limit,
-                }));
-            }
-        }
-        if parts.is_empty() {
-            return Ok(None);
-        }
-
-        let mut candidates = Candidates {
-            newest_offset: i64::MAX,
-            ends: vec![None; self.progress.filters.len()],
-            ..Candidates::default()
-        };
-        let requests = self.head_requests(source, &mut parts);
-        // The head cache serves the first scans if it can, and the server executes the rest.
-        let mut rest = &parts[..];
-        if !requests.is_empty() {
-            let found = head_loader::keys(self.shared, source, &requests).await?;
-            self.uses_heads = found.is_some();
-            if let Some((newest_offset, keys)) = found {
-                candidates.newest_offset = newest_offset;
-                for (part, keys) in parts.iter().zip(keys) {
-                    candidates.add(part, keys, EXHAUSTED);
-                }
-                rest = &parts[requests.len()..];
-            }
-        }
-
-        if !rest.is_empty() {
-            self.scan(source, rest, &mut candidates).await?;
-        }
-
-        candidates
-            .keys
-            .sort_unstable_by_key(|key| Reverse(key.in_order()));
-        candidates.keys.dedup();
-        Ok(Some(candidates))
-    }
-
-    /// Moves the scans that the head cache should serve to the front, and returns their requests. A write
-    /// cannot use the cache, which lacks its uncommitted changes.
-    fn head_requests(&self, source: &Source<'_>, parts: &mut [FilterScan]) -> Vec<HeadRequest> {
-        parts.sort_by_key(|part| !part.has_heads);
-        let (cacheable, others) = parts.split_at(parts.partition_point(|part| part.has_heads));
-
-        let paths: usize = cacheable.iter().map(|part| part.scan.count_paths()).sum();
-        // Even one scan of lists is worth caching, because it costs the server a search for each replaceable kind.
-        let has_lists = cacheable
-            .iter()
-            .any(|part| matches!(part.scan, IndexScan::Lists(..)));
-        let pays = paths <= MAX_PATHS && (others.is_empty() || paths > FEW_PATHS || has_lists);
-        if !self.uses_heads || !pays || matches!(source, Source::Write(_)) {
-            return Vec::new();
-        }
-
-        cacheable
-            .iter()
-            .filter_map(|part| part.scan.head_request(part.range, part.limit))
-            .collect()
-    }
-
-    /// Runs the scans on the server, all in one statement.
-    async fn scan(
-        &self,
-        source: &mut Source<'_>,
-        parts: &[FilterScan],
-        candidates: &mut Candidates,
-    ) -> Result<(), Error> {
-        let mut parameters = Parameters::default();
-        let mut scans = Vec::new();
-        for FilterScan {
-            scan, range, limit, ..
-        } in parts
-        {
-            let feed = self
-                .tries_feed_scan
-                .then(|| scan.feed(*range, *limit, &mut parameters));
-            let feed = feed.flatten();
-            candidates.used_feed_scan |= feed.is_some();
-            // An ordinary scan has the same columns as a feed scan. The two nulls stand for the sort key at which a
-            // feed scan has given up.
-            let keys = feed.unwrap_or_else(|| {
-                let newest = scan.newest(*range, *limit, &mut parameters);
-                format!(
-                    "SELECT array_agg(time), array_agg(id_order), array_agg(seq), NULL::bigint, NULL::bigint \
-                     FROM ({newest}) w"
-                )
-            });
-            scans.push(format!(
-                "SELECT {} AS scan_number, k.* FROM ({keys}) k",
-                scans.len()
-            ));
-        }
-
-        let scans = scans.join(" UNION ALL ");
-        let sql =
-            format!("l.last_offset, w.*, l.has_audiences FROM {{schema}}.event_log l CROSS JOIN ({scans}) w");
-        for row in source.select(&sql, &parameters).await? {
-            let found = ScanRow::read(&row);
-            candidates.newest_offset = candidates.newest_offset.min(found.newest_offset);
-            self.shared.note_audiences(found.has_audiences);
-            candidates.add(
-                &parts[found.scan_number],
-                found.keys,
-                found.feed_end.unwrap_or(EXHAUSTED),
-            );
-        }
-        Ok(())
-    }
-
-    /// Chooses the plan that has the fewest index rows in the range.
-    async fn cheapest_plan(
-        &self,
-        source: &mut Source<'_>,
-        filter: &Filter,
-        range: Range,
-    ) -> Result<Vec<IndexScan>, Error> {
-        let mut indexes = IndexStates::default();
-        if filter.long_names().next().is_some() {
-            // Tag names with more than one letter have optional indexes, which a plan can use only once they are built.
-            // Their states are not cached, because a fail-over can undo part of a build.
-            let rows = source
-                .select("indexes FROM {schema}.event_log", &Parameters::default())
-                .await?;
-            indexes = IndexStates::parse(rows.first().map_or("", |row| row.get(1)));
-        }
-
-        let mut plans = plans(&indexes.covered(filter), self.shared.secret);
-        if plans.len() == 1 {
-            return Ok(plans.swap_remove(0));
-        }
-
-        let mut parameters = Parameters::default();
-        // One statement counts the rows of all plans, with one column for each plan.
-        let mut counts = Vec::with_capacity(plans.len());
-        for plan in &plans {
-            let scans = plan
-                .iter()
-                .map(|scan| format!("({})", scan.count(range, PROBE_ROWS, &mut parameters)));
-            counts.push(scans.collect::<Vec<_>>().join(" + "));
-        }
-        let rows = source.select(&counts.join(", "), &parameters).await?;
-
-        let count = |plan: &usize| rows.first().map_or(0, |row| row.get::<_, i64>(plan + 1));
-        let best = (0..plans.len()).min_by_key(count).unwrap_or_default();
-        Ok(plans.swap_remove(best))
-    }
-}
-
-/// One result row of the statement with a round's scans.
-struct ScanRow {
-    newest_offset: i64,
-    scan_number: usize,
-    keys: Vec<Key>,
-    /// The sort key at which a feed scan has given up.
-    feed_end: Option<SortKey>,
-    has_audiences: bool,
-}
-
-impl ScanRow {
-    fn read(row: &Row) -> Self {
-        let feed_end = row.get::<_, Option<i64>>(6).zip(row.get(7));
-        Self {
-            newest_offset: row.get(1),
-            scan_number: usize::try_from(row.get::<_, i32>(2)).unwrap_or_default(),
-            keys: read_keys(row, 3).collect(),
-            feed_end: feed_end.map(|(time, id_order)| SortKey::new(time, id_order)),
-            has_audiences: row.get(8),
-        }
-    }
-}
-
-/// A scan for one of the filters.
-struct FilterScan {
-    /// The index of the filter in the query.
-    filter: usize,
-    scan: IndexScan,
-    /// True if the head cache can serve the scan.
-    has_heads: bool,
-    range: Range,
-    limit: usize,
-}
 
 /// The candidates of one round.
 #[derive(Default)]
@@ -269,19 +43,211 @@ pub(super) struct Candidates {
     pub(super) keys: Vec<Key>,
     /// For each filter, the newest sort key at which one of its scans stopped. Candidates may be missing from that
     /// key down. It is `EXHAUSTED` if the scans have read their whole ranges, and `None` for a finished filter.
-    pub(super) ends: Vec<Option<SortKey>>,
+    pub(super) stopped_at: Vec<Option<SortKey>>,
     /// True if some candidates come from [`IndexScan::feed`].
     pub(super) used_feed_scan: bool,
 }
 
 impl Candidates {
-    /// Adds the keys of a scan, and records where it stopped. A scan that has reached its limit stopped at its oldest
-    /// key. Any other stopped at `end`, which is `EXHAUSTED` (the lowest sort key) unless a feed scan gave up.
-    fn add(&mut self, part: &FilterScan, keys: Vec<Key>, end: SortKey) {
-        let oldest = keys.iter().min().filter(|_| keys.len() >= part.limit);
-        let stop = oldest.map_or(end, |key| sort_key(*key));
-        let unshifted = SortKey::new(created_at(stop.time), stop.id_order);
-        self.ends[part.filter] = self.ends[part.filter].max(Some(unshifted));
+    /// Adds the keys of a scan, and records where it stopped: at its oldest key if it has reached its limit, and
+    /// otherwise at the end of its range, unless it is a feed scan that gave up.
+    fn add(&mut self, scan: &FilterScan, keys: Vec<Key>, gave_up_at: Option<SortKey>) {
+        let limit_reached_at = keys.iter().min().filter(|_| keys.len() >= scan.limit);
+        let in_index = limit_reached_at.map_or(gave_up_at.unwrap_or(EXHAUSTED), |key| sort_key(*key));
+        // The rooms' half stores shifted times, and results are ordered by the real ones.
+        let in_result = SortKey::new(created_at(in_index.time), in_index.id_order);
+
+        let stopped_at = &mut self.stopped_at[scan.filter_index];
+        *stopped_at = (*stopped_at).max(Some(in_result));
         self.keys.extend(keys);
+    }
+}
+
+/// An index scan for one of the query's filters, with its bounds in this round.
+struct FilterScan {
+    filter_index: usize,
+    scan: IndexScan,
+    is_cacheable: bool,
+    range: Range,
+    limit: usize,
+}
+
+impl QueryExecutor<'_> {
+    /// Finds the newest candidates of all filters. Returns `None` if every filter is finished.
+    pub(super) async fn find_candidates(
+        &mut self,
+        source: &mut Source<'_>,
+        wanted: RoundLimits,
+    ) -> Result<Option<Candidates>, Error> {
+        let mut scans = self.plan_scans(source, wanted).await?;
+        if scans.is_empty() {
+            return Ok(None);
+        }
+        scans.sort_by_key(|scan| !scan.is_cacheable);
+        let (cacheable, uncacheable) = scans.split_at(scans.partition_point(|scan| scan.is_cacheable));
+
+        let mut candidates = Candidates {
+            newest_offset: i64::MAX,
+            stopped_at: vec![None; self.progress.filters.len()],
+            ..Candidates::default()
+        };
+        // A write cannot use the cache, which lacks its uncommitted changes.
+        let tries_cache = self.uses_heads
+            && !matches!(source, Source::Write(_))
+            && is_worth_caching(cacheable, !uncacheable.is_empty());
+        let mut for_server = &scans[..];
+        if tries_cache {
+            let requests: Vec<HeadRequest> = cacheable.iter().filter_map(FilterScan::head_request).collect();
+            match head_loader::serve(self.shared, source, &requests).await? {
+                Some(served) => {
+                    candidates.newest_offset = served.newest_offset;
+                    for (scan, keys) in cacheable.iter().zip(served.keys_by_request) {
+                        candidates.add(scan, keys, None);
+                    }
+                    for_server = uncacheable;
+                }
+                None => self.uses_heads = false,
+            }
+        }
+        if !for_server.is_empty() {
+            self.scan_on_server(source, for_server, &mut candidates).await?;
+        }
+
+        candidates
+            .keys
+            .sort_unstable_by_key(|key| Reverse(key.in_order()));
+        candidates.keys.dedup();
+        Ok(Some(candidates))
+    }
+
+    /// Chooses the scans that continue each unfinished filter from the cursor.
+    async fn plan_scans(
+        &self,
+        source: &mut Source<'_>,
+        wanted: RoundLimits,
+    ) -> Result<Vec<FilterScan>, Error> {
+        let mut scans = Vec::new();
+        for (filter_index, filter) in self.progress.filters.iter().enumerate() {
+            let range = Range::after(self.progress.after, filter.since, filter.until);
+            let Some(range) = range.filter(|_| self.progress.is_open(filter_index)) else {
+                continue;
+            };
+
+            let remaining = usize::try_from(self.progress.remaining[filter_index]).unwrap_or(usize::MAX);
+            let limit = self.candidate_limit(wanted.events.min(remaining));
+
+            for &half in self.halves(filter_index) {
+                let Some(range) = range.within(half) else { continue };
+                // If the reader sees only some rooms, the planner gets those rooms as a further tag condition.
+                let in_own_rooms = Reach::at(&self.reach, filter_index).narrowed(filter, half);
+                let planned_filter = in_own_rooms.as_ref().unwrap_or(filter);
+                let plan = cheapest_plan(source, planned_filter, range, self.shared.secret).await?;
+
+                // A head holds a path's first rows, and public rows come before those of rooms.
+                let starts_at_head =
+                    half != Half::Rooms || skips_no_public_rows(filter, in_own_rooms.is_some());
+                scans.extend(plan.into_iter().map(|scan| FilterScan {
+                    filter_index,
+                    is_cacheable: starts_at_head && scan.has_heads(),
+                    scan,
+                    range,
+                    limit,
+                }));
+            }
+        }
+        Ok(scans)
+    }
+
+    /// Runs the scans in one statement, and adds their keys to `candidates`.
+    async fn scan_on_server(
+        &self,
+        source: &mut Source<'_>,
+        scans: &[FilterScan],
+        candidates: &mut Candidates,
+    ) -> Result<(), Error> {
+        let mut parameters = Parameters::default();
+        let mut selects = Vec::new();
+        for (number, scan) in scans.iter().enumerate() {
+            let feed = if self.tries_feed_scan {
+                scan.scan.feed(scan.range, scan.limit, &mut parameters)
+            } else {
+                None
+            };
+            candidates.used_feed_scan |= feed.is_some();
+            let keys = feed.unwrap_or_else(|| scan.select_keys(&mut parameters));
+            selects.push(format!("SELECT {number} AS scan_number, k.* FROM ({keys}) k"));
+        }
+
+        let selects = selects.join(" UNION ALL ");
+        let sql = format!(
+            "l.last_offset, w.*, l.has_audiences FROM {{schema}}.event_log l CROSS JOIN ({selects}) w"
+        );
+        for row in source.select(&sql, &parameters).await? {
+            let found = ScanRow::read(&row);
+            candidates.newest_offset = candidates.newest_offset.min(found.newest_offset);
+            self.shared.note_audiences(found.has_audiences);
+            candidates.add(&scans[found.scan_number], found.keys, found.gave_up_at);
+        }
+        Ok(())
+    }
+}
+
+impl FilterScan {
+    fn head_request(&self) -> Option<HeadRequest> {
+        self.scan.head_request(self.range, self.limit)
+    }
+
+    /// Builds a query with the columns of a [feed scan](IndexScan::feed): three arrays with the parts of the keys, and
+    /// the sort key at which it gave up, which is null here.
+    fn select_keys(&self, parameters: &mut Parameters<'_>) -> String {
+        let newest = self.scan.newest(self.range, self.limit, parameters);
+        format!(
+            "SELECT array_agg(time), array_agg(id_order), array_agg(seq), NULL::bigint, NULL::bigint \
+             FROM ({newest}) w"
+        )
+    }
+}
+
+/// Returns `true` if the filter's scans of the rooms' half have no public rows to get past. That holds if it looks up
+/// ids or the room tag `h`, or if the reader's own rooms are its only author or tag condition.
+fn skips_no_public_rows(filter: &Filter, is_limited_to_own_rooms: bool) -> bool {
+    let has_no_author_or_tag =
+        filter.authors.is_none() && filter.tags.is_empty() && filter.tags_all.is_empty();
+    is_limited_to_own_rooms && has_no_author_or_tag
+        || filter.ids.is_some()
+        || filter.tags.iter().any(|tag| tag.name == 'h')
+}
+
+/// Returns `true` if the head cache is expected to serve these scans faster than the server.
+fn is_worth_caching(cacheable: &[FilterScan], needs_server_anyway: bool) -> bool {
+    let paths: usize = cacheable.iter().map(|part| part.scan.estimated_paths()).sum();
+    // Even one scan of lists is worth caching, because it costs the server a search for each replaceable kind.
+    let has_lists = cacheable
+        .iter()
+        .any(|part| matches!(part.scan, IndexScan::Lists(..)));
+    !cacheable.is_empty() && paths <= MAX_PATHS && (!needs_server_anyway || paths > FEW_PATHS || has_lists)
+}
+
+/// One result row of the statement in [`QueryExecutor::scan_on_server`].
+struct ScanRow {
+    newest_offset: i64,
+    scan_number: usize,
+    keys: Vec<Key>,
+    /// Only a feed scan can give up before its limit.
+    gave_up_at: Option<SortKey>,
+    has_audiences: bool,
+}
+
+impl ScanRow {
+    /// Column 0 belongs to [`Source::select`].
+    fn read(row: &Row) -> Self {
+        let gave_up_at = row.get::<_, Option<i64>>(6).zip(row.get(7));
+        Self {
+            newest_offset: row.get(1),
+            scan_number: usize::try_from(row.get::<_, i32>(2)).unwrap_or_default(),
+            keys: read_keys(row, 3).collect(),
+            gave_up_at: gave_up_at.map(|(time, id_order)| SortKey::new(time, id_order)),
+            has_audiences: row.get(8),
+        }
     }
 }

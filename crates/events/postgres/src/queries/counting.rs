@@ -8,7 +8,7 @@ use esker_events_api::audience::Half;
 
 use super::{
     QueryExecutor, Source,
-    index_only::{MAX_EXPIRED, marks, private_kinds},
+    index_only::{MAX_EXPIRED, RestrictedKinds, SingleScan, marks},
 };
 use crate::{log::only_row, parameters::Parameters};
 
@@ -17,15 +17,19 @@ impl QueryExecutor<'_> {
     /// index row stands for exactly one match.
     pub(crate) async fn count(&self, source: &mut Source<'_>) -> Result<Option<(u64, i64)>, Error> {
         // With a limit, reading the rows is cheaper, because it stops early.
-        let Some((filter, half, range, scan)) =
-            self.single_scan().filter(|(filter, ..)| filter.limit.is_none())
+        let Some(SingleScan {
+            filter,
+            half,
+            range,
+            scan,
+        }) = self.single_scan().filter(|single| single.filter.limit.is_none())
         else {
             return Ok(None);
         };
 
         let mut parameters = Parameters::default();
 
-        let (private, unseen) = private_kinds(filter);
+        let RestrictedKinds { private, unseen } = RestrictedKinds::of(filter);
         let Some(rows) =
             scan.distinct_rows(range, marks(filter, self.shared.secret), unseen, &mut parameters)
         else {
@@ -34,7 +38,7 @@ impl QueryExecutor<'_> {
 
         let private = parameters.kinds(private.iter().copied());
         // A subquery for the offsets of expired events. The list is incomplete if it has more than `MAX_EXPIRED`.
-        let expired = self.expired(&mut parameters);
+        let expired = self.select_expired(&mut parameters);
 
         // `c` counts the unexpired rows of each path `p`. The result has these columns: 1 the newest offset, 2 whether
         // the store has audiences, 3 whether every row is proven and the list of expired events is complete, 4 the

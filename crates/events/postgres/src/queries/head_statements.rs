@@ -10,7 +10,7 @@
 //!
 //! In the SQL, `p` is a search, `x` a row of the table, and `w` a row that was found.
 
-use super::index_scan::{BY_AUTHOR, BY_TAG, EVENTS, KINDS_PRESENT, REPLACEABLE, TAGS};
+use super::index_scan::{BY_AUTHOR, BY_TAG, EVENTS, REPLACEABLE, TAGS, kinds_present};
 use crate::{
     heads::{HeadIndex, Path, SortKey},
     parameters::Parameters,
@@ -70,11 +70,11 @@ pub(super) fn of_paths(
 
     // The index sorts by kind before time, so a path without a kind is a merge of one range for each kind:
     //
-    // 1. The skip scan `KINDS_PRESENT` finds the kinds under the value `l.value`, each with its `newest` time.
+    // 1. The skip scan `kinds_present` finds the kinds under the value `l.value`, each with its `newest` time.
     // 2. Only the `depth` kinds with the newest rows can contribute, including ties. They become an inner `p`, which
     //    shadows the outer one, so that `rows` reads each of them.
     // 3. The newest `depth` of all those rows are kept.
-    let kinds = KINDS_PRESENT.replace("TABLE", table).replace("LEADING", leading);
+    let kinds = kinds_present(table, leading);
     format!(
         "SELECT {KEYS}, NULL::int[], {NO_TEXTS} FROM unnest({values}) WITH ORDINALITY p (value, number) CROSS JOIN LATERAL (\
          SELECT w.* FROM (SELECT p.value) l CROSS JOIN LATERAL (SELECT l.value, k.kind FROM ({kinds}) k WHERE k.newest >= {time} \

@@ -15,6 +15,7 @@ use esker_events_api::{
     keys::{self, Key, Secret},
 };
 use esker_nostr::{Canonical, Filter, PublicKey};
+use tokio_postgres::Row;
 
 use super::{
     QueryExecutor, RoundLimits, Source,
@@ -23,7 +24,6 @@ use super::{
     source::read_keys,
 };
 use crate::{parameters::Parameters, rows};
-use tokio_postgres::Row;
 
 /// The most expired events whose offsets a statement lists, to hide their rows. While more await their periodic
 /// removal, queries read whole events instead.
@@ -37,6 +37,43 @@ const MAX_READS: usize = 16;
 const ID_REST: &str = "FROM 24 FOR 48";
 /// The same for the author's 32 bytes.
 const AUTHOR: &str = "FROM 84 FOR 64";
+
+/// The one index scan that serves the rest of a query.
+pub(super) struct SingleScan<'q> {
+    pub(super) filter: &'q Filter,
+    pub(super) half: Half,
+    pub(super) range: Range,
+    pub(super) scan: IndexScan,
+}
+
+/// How a part of an outline has ended.
+pub(crate) enum OutlineProgress {
+    Complete,
+    /// Another part may follow.
+    Partial,
+    /// Nothing was added, because index rows cannot serve the query from here.
+    NeedsWholeEvents,
+}
+
+/// The kinds whose rows prove nothing to a filter's reader.
+pub(super) struct RestrictedKinds<'f> {
+    /// The reader may see only some of their events.
+    pub(super) private: &'f [u16],
+    /// The reader sees none of their events.
+    pub(super) unseen: &'f [u16],
+}
+
+impl<'f> RestrictedKinds<'f> {
+    /// A reader without public keys sees no private event. Without a reader, none is private.
+    pub(super) fn of(filter: &'f Filter) -> Self {
+        let (private, unseen): (&[u16], &[u16]) = match &filter.reader {
+            Some(reader) if reader.keys.is_empty() => (&reader.private_kinds, &reader.private_kinds),
+            Some(reader) => (&reader.private_kinds, &[]),
+            None => (&[], &[]),
+        };
+        Self { private, unseen }
+    }
+}
 
 struct ScannedRow {
     key: Key,
@@ -77,22 +114,25 @@ struct IndexRows {
     rows: Vec<ScannedRow>,
     /// True if the scan may have further rows.
     more: bool,
-    /// The offsets of expired events, in order.
-    hidden: Vec<i64>,
+    /// In ascending order.
+    expired_offsets: Vec<i64>,
 }
 
 impl QueryExecutor<'_> {
-    /// Adds about `most` events to the result, and returns whether there may be more. Returns `None` if the
-    /// caller must read whole events instead.
-    pub(crate) async fn outline(
+    /// Adds about `most` events to the outline, and moves the cursor past them.
+    pub(crate) async fn extend_outline(
         &mut self,
         source: &mut Source<'_>,
         outline: &mut Outline,
         most: usize,
-    ) -> Result<Option<bool>, Error> {
-        let Some(IndexRows { rows, more, hidden }) = self.read_index_rows(source, outline, most).await?
+    ) -> Result<OutlineProgress, Error> {
+        let Some(IndexRows {
+            rows,
+            more,
+            expired_offsets,
+        }) = self.read_index_rows(source, outline, most).await?
         else {
-            return Ok(None);
+            return Ok(OutlineProgress::NeedsWholeEvents);
         };
 
         let as_of = self.progress.as_of.unwrap_or(i64::MAX);
@@ -109,17 +149,17 @@ impl QueryExecutor<'_> {
         for ScannedRow { key, proof } in rows {
             let before = outline.offsets.len();
             if let Some(proof) = proof {
-                if key.seq <= as_of && hidden.binary_search(&key.seq).is_err() {
-                    add(outline, key, &proof);
+                if key.seq <= as_of && expired_offsets.binary_search(&key.seq).is_err() {
+                    add_proven(outline, key, &proof);
                 }
             } else {
                 if texts.len() == 0 {
                     // End this part of the result if it has used up its statements or the query's time budget.
                     if batches == MAX_READS || source.is_spent() {
-                        return Ok(Some(true));
+                        return Ok(OutlineProgress::Partial);
                     }
                     texts = self
-                        .texts(source, &unproven[fetched_events..], RoundLimits::MANY)
+                        .fetch_texts(source, &unproven[fetched_events..], RoundLimits::MANY)
                         .await?
                         .into_iter();
                     fetched_events += texts.len();
@@ -140,15 +180,19 @@ impl QueryExecutor<'_> {
             self.progress.after = Some(key.position());
             self.progress.remaining[0] -= (outline.offsets.len() - before) as u64;
             if self.progress.remaining[0] == 0 {
-                return Ok(Some(false));
+                return Ok(OutlineProgress::Complete);
             }
         }
-        Ok(Some(more))
+        Ok(if more {
+            OutlineProgress::Partial
+        } else {
+            OutlineProgress::Complete
+        })
     }
 
     /// Returns the one scan that serves the rest of the query. Returns `None` if it takes several, or if the
     /// filter or the cursor needs whole events.
-    pub(super) fn single_scan(&self) -> Option<(&Filter, Half, Range, IndexScan)> {
+    pub(super) fn single_scan(&self) -> Option<SingleScan<'_>> {
         let mut open = (0..self.progress.filters.len()).filter(|index| self.progress.is_open(*index));
 
         // The first filter must be the only one that may still return events.
@@ -170,17 +214,17 @@ impl QueryExecutor<'_> {
         let after = self.progress.after;
         let is_between = after.is_none_or(|after| Key::after(after).position() == after);
         let range = Range::after(after, filter.since, filter.until).filter(|_| is_between)?;
-        Some((
+        Some(SingleScan {
             filter,
             half,
-            range.within(half)?,
-            single_scan(filter, self.shared.secret)?,
-        ))
+            range: range.within(half)?,
+            scan: covering_scan(filter, self.shared.secret)?,
+        })
     }
 
     /// A query for the offsets of expired events. It returns at most [`MAX_EXPIRED`] plus one, and the extra offset
     /// shows that the list is incomplete. Without `expired_by`, the time is `NULL`, which selects no event.
-    pub(super) fn expired(&self, parameters: &mut Parameters<'_>) -> String {
+    pub(super) fn select_expired(&self, parameters: &mut Parameters<'_>) -> String {
         let now = self
             .expired_by
             .map_or_else(|| "NULL".to_owned(), |now| parameters.bigint(now));
@@ -195,16 +239,22 @@ impl QueryExecutor<'_> {
         outline: &Outline,
         most: usize,
     ) -> Result<Option<IndexRows>, Error> {
-        let Some((filter, half, range, scan)) = self.single_scan() else {
+        let Some(SingleScan {
+            filter,
+            half,
+            range,
+            scan,
+        }) = self.single_scan()
+        else {
             return Ok(None);
         };
 
         let remaining = usize::try_from(self.progress.remaining[0]).unwrap_or(usize::MAX);
 
-        // One extra row makes up for the last one, which `order` drops when the limit cuts the scan.
+        // One extra row makes up for the last one, which is dropped if the limit cuts the scan.
         let limit = most.min(remaining).clamp(1, 1 << 20) + 1;
         let mut parameters = Parameters::default();
-        let (private, unseen) = private_kinds(filter);
+        let RestrictedKinds { private, unseen } = RestrictedKinds::of(filter);
         let Some(proofs) = scan.proofs(
             range,
             limit,
@@ -216,13 +266,13 @@ impl QueryExecutor<'_> {
         };
 
         let private = parameters.kinds(private.iter().copied());
-        let needed = needed(outline);
-        let expired = self.expired(&mut parameters);
+        let proof = proof_expression(outline);
+        let expired = self.select_expired(&mut parameters);
 
         let sql = format!(
             "l.last_offset, ARRAY ({expired}), k.*, l.has_audiences \
              FROM {{schema}}.event_log l CROSS JOIN (SELECT array_agg(time), array_agg(id_order), array_agg(seq), \
-             array_agg(CASE WHEN is_match AND kind <> ALL ({private}) THEN {needed} END), bool_or(ends_early) IS TRUE FROM ({proofs}) w) k"
+             array_agg(CASE WHEN is_match AND kind <> ALL ({private}) THEN {proof} END), bool_or(ends_early) IS TRUE FROM ({proofs}) w) k"
         );
 
         let found = source.select(&sql, &parameters).await?;
@@ -236,23 +286,27 @@ impl QueryExecutor<'_> {
         // A replica that fetches the events must have everything that this statement saw.
         source.needs(found.newest_offset);
         self.progress.as_of.get_or_insert(found.newest_offset);
-        let mut hidden = found.expired_offsets;
-        hidden.sort_unstable();
+        let mut expired_offsets = found.expired_offsets;
+        expired_offsets.sort_unstable();
         let mut rows = found.rows;
 
         // A scan of lists ignores the limit, and returns all its rows.
         let is_cut = rows.len() >= limit && !matches!(scan, IndexScan::Lists(..));
-        let more = order(&mut rows, is_cut) || found.ends_early;
+        let more = sort_and_drop_uncertain(&mut rows, is_cut) || found.ends_early;
 
         // Whole events are needed if no row could be ordered, or if the list of expired events is incomplete.
-        let is_stuck = more && rows.is_empty() || hidden.len() > MAX_EXPIRED;
-        Ok((!is_stuck).then_some(IndexRows { rows, more, hidden }))
+        let is_stuck = more && rows.is_empty() || expired_offsets.len() > MAX_EXPIRED;
+        Ok((!is_stuck).then_some(IndexRows {
+            rows,
+            more,
+            expired_offsets,
+        }))
     }
 }
 
 /// Returns the one scan that covers all conditions of a filter. The filter may have authors or one tag condition, but
 /// not both, besides kinds and times.
-fn single_scan(filter: &Filter, secret: Secret) -> Option<IndexScan> {
+fn covering_scan(filter: &Filter, secret: Secret) -> Option<IndexScan> {
     let conditions = usize::from(filter.authors.is_some()) + filter.tags.len();
 
     // Replaceable events match an empty `#d` without having a row for it.
@@ -271,16 +325,6 @@ fn single_scan(filter: &Filter, secret: Secret) -> Option<IndexScan> {
     (filter.limit.is_none() || !matches!(scan, IndexScan::Lists(..))).then_some(scan)
 }
 
-/// Returns the private kinds, whose rows cannot prove that the reader may see the event, and the kinds that are hidden
-/// from the reader altogether. A reader without public keys sees no private event. Without a reader, none is private.
-pub(super) fn private_kinds(filter: &Filter) -> (&[u16], &[u16]) {
-    match &filter.reader {
-        Some(reader) if reader.keys.is_empty() => (&reader.private_kinds, &reader.private_kinds),
-        Some(reader) => (&reader.private_kinds, &[]),
-        None => (&[], &[]),
-    }
-}
-
 /// Returns the values with which a scan proves a row's author: each author's index value XOR that author's mark.
 ///
 /// The index value is only the first 64 bits of the public key, which two authors can share.
@@ -293,7 +337,7 @@ pub(super) fn marks(filter: &Filter, secret: Secret) -> Vec<i64> {
 
 /// An SQL expression for the bytes of the proof of a row `w`. They come from the index row if it has them, and
 /// otherwise from the hex digits in the event's JSON.
-fn needed(outline: &Outline) -> String {
+fn proof_expression(outline: &Outline) -> String {
     let field = |range_in_json: &str| {
         format!(
             "(SELECT decode(encode(substring(e.json {range_in_json}), 'escape'), 'hex') FROM {{schema}}.events e WHERE e.seq = w.seq)"
@@ -310,7 +354,7 @@ fn needed(outline: &Outline) -> String {
 ///
 /// It drops everything from the first two rows that share a sort key, which only whole ids can order. `is_cut` says
 /// that the scan has reached its limit. Then the last row is dropped too, as an unread row may share its sort key.
-fn order(rows: &mut Vec<ScannedRow>, is_cut: bool) -> bool {
+fn sort_and_drop_uncertain(rows: &mut Vec<ScannedRow>, is_cut: bool) -> bool {
     rows.sort_unstable_by_key(|row| std::cmp::Reverse(row.key));
     rows.dedup_by_key(|row| row.key);
 
@@ -321,15 +365,15 @@ fn order(rows: &mut Vec<ScannedRow>, is_cut: bool) -> bool {
     end.inspect(|end| rows.truncate(*end)).is_some()
 }
 
-/// Adds a match to the outline. `needed` are the bytes that [`needed`] has selected.
-fn add(outline: &mut Outline, key: Key, needed: &[u8]) {
+/// Adds a match to the outline. `proof` has the bytes of [`proof_expression`].
+fn add_proven(outline: &mut Outline, key: Key, proof: &[u8]) {
     outline.offsets.push(key.seq);
     if let Some(positions) = &mut outline.positions {
         let mut position = key.position();
-        position.id.0[8..].copy_from_slice(&<[u8; 24]>::try_from(needed).unwrap_or_default());
+        position.id.0[8..].copy_from_slice(&<[u8; 24]>::try_from(proof).unwrap_or_default());
         positions.push(position);
     }
     if let Some(authors) = &mut outline.authors {
-        authors.add(PublicKey(needed.try_into().unwrap_or_default()));
+        authors.add(PublicKey(proof.try_into().unwrap_or_default()));
     }
 }

@@ -15,17 +15,64 @@
 //! Different values may have the same [lookup key](keys), so a scan yields only candidates, and each is compared with
 //! the filter (STORE-F06).
 
+use esker_db_postgres::Error;
 use esker_events_api::{
     Address,
+    indexes::IndexStates,
     keys::{self, Secret, has_pair_keys, id_order},
 };
 use esker_nostr::{Filter, TagCondition, kind};
 
-use super::index_scan::IndexScan;
+use super::{
+    Source,
+    index_scan::{IndexScan, Range},
+};
+use crate::parameters::Parameters;
 
 /// The most addresses, or pairs of an author and a tag value, that a plan looks up. A filter with more combinations is
 /// scanned by one of its conditions instead.
 const MAX_COMBINED_KEYS: usize = 1024;
+
+/// To compare a filter's plans, the server counts at most this many rows of each scan.
+const PROBE_ROWS: usize = 1000;
+
+/// Chooses the plan that has the fewest index rows in the range.
+pub(super) async fn cheapest_plan(
+    source: &mut Source<'_>,
+    filter: &Filter,
+    range: Range,
+    secret: Secret,
+) -> Result<Vec<IndexScan>, Error> {
+    let mut indexes = IndexStates::default();
+    if filter.long_names().next().is_some() {
+        // Tag names with more than one letter have optional indexes, which a plan can use only once they are built.
+        // Their states are not cached, because a fail-over can undo part of a build.
+        let rows = source
+            .select("indexes FROM {schema}.event_log", &Parameters::default())
+            .await?;
+        indexes = IndexStates::parse(rows.first().map_or("", |row| row.get(1)));
+    }
+
+    let mut plans = plans(&indexes.covered(filter), secret);
+    if plans.len() == 1 {
+        return Ok(plans.swap_remove(0));
+    }
+
+    let mut parameters = Parameters::default();
+    // One statement counts the rows of all plans, with one column for each plan.
+    let mut counts = Vec::with_capacity(plans.len());
+    for plan in &plans {
+        let scans = plan
+            .iter()
+            .map(|scan| format!("({})", scan.count(range, PROBE_ROWS, &mut parameters)));
+        counts.push(scans.collect::<Vec<_>>().join(" + "));
+    }
+    let rows = source.select(&counts.join(", "), &parameters).await?;
+
+    let count = |plan: &usize| rows.first().map_or(0, |row| row.get::<_, i64>(plan + 1));
+    let best = (0..plans.len()).min_by_key(count).unwrap_or_default();
+    Ok(plans.swap_remove(best))
+}
 
 /// Lists the alternative plans for a filter that can match something. A plan is a set of scans that together
 /// find all matches, so the caller may choose the one with the fewest rows.

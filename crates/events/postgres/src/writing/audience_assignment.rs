@@ -42,7 +42,7 @@ impl SharedState {
     /// Merges the [spans](esker_events_api::sums) that have become short, because their events have moved into rooms.
     pub(crate) async fn join_sums(&self) -> Result<(), Error> {
         let mut turn = self.turn().await?;
-        crate::sums::join(&mut turn.transaction).await?;
+        crate::sums::merge_small(&mut turn.transaction).await?;
         turn.must_commit = true;
         turn.commit().await
     }

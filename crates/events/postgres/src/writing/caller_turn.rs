@@ -21,6 +21,7 @@ use crate::{
     log::{REMOVE_STATE, SAVE_STATE},
     queries::QueryExecutor,
     store::error,
+    sums,
 };
 
 /// The turn between two calls, with `()` in place of its transaction. `None` once it has failed or committed.
@@ -51,7 +52,7 @@ impl<'w> PausedTurn<'w> {
     async fn pause(&mut self, mut turn: WriteTurn<'w, &mut HeldTransaction>) -> Result<(), DatabaseError> {
         if let Some((sql, parameters)) = turn.batch.statement() {
             let rows = turn.transaction.query(&sql, &parameters.list()).await?;
-            turn.shared.note_large_spans(&rows);
+            turn.shared.writes.replace_large_spans(sums::too_large(&rows));
         }
         turn.next_batch();
         self.0 = Some(turn.swap_transaction(()).0);
@@ -124,7 +125,7 @@ impl EngineTurn for PausedTurn<'_> {
     fn committed(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if let Some(turn) = self.0.take() {
-                turn.committed().await;
+                turn.announce_commit().await;
             }
         })
     }

@@ -121,7 +121,7 @@ impl SharedState {
         let mut outcomes = Vec::with_capacity(events.len());
         for event in events {
             let outcome = turn.insert(slice::from_ref(event)).await?;
-            match turn.write().await {
+            match turn.write_batch().await {
                 Ok(()) => outcomes.extend(outcome),
                 Err(error) if error.is_of_one_call() => outcomes.push(Outcome::Failed(error.to_string())),
                 Err(error) => return Err(error),

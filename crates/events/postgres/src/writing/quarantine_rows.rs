@@ -54,7 +54,7 @@ impl SharedState {
         let mut events = Vec::new();
         loop {
             let round = executor
-                .next(&mut Source::Write(&mut turn.transaction), SLICE)
+                .run_round(&mut Source::Write(&mut turn.transaction), SLICE)
                 .await?;
             for (seq, json) in round.events {
                 let event = stored::parse(json)?;

@@ -154,7 +154,7 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
         test: impl Fn(PublicKey) -> bool,
     ) -> Result<(u64, bool), Error> {
         let round = executor
-            .next(&mut Source::Write(self.transaction.borrow_mut()), SLICE)
+            .run_round(&mut Source::Write(self.transaction.borrow_mut()), SLICE)
             .await?;
 
         let mut removed = 0;

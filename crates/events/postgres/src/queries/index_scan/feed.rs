@@ -19,7 +19,7 @@ impl IndexScan {
         let Self::Authors(authors, kinds) = self else {
             return None;
         };
-        if self.needs_one_pass(limit) {
+        if self.prefers_one_pass(limit) {
             return None;
         }
 
@@ -38,7 +38,7 @@ impl IndexScan {
             ),
             None => "true".to_owned(),
         };
-        let paths = parameters.size(all.count_paths());
+        let paths = parameters.size(all.estimated_paths());
         let since = parameters.bigint(range.since);
         let rows = all.rows_with(", x.author", &condition, range, parameters);
 

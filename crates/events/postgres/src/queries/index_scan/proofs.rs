@@ -1,6 +1,6 @@
 //! The SQL of scans that also tell which rows *prove* a match, so that their events need not be read.
 
-use super::{IndexScan, Range, SAMPLE, TWO_PASS_PATHS};
+use super::{IndexScan, Paths, Range, SAMPLE, TWO_PASS_PATHS};
 use crate::parameters::Parameters;
 
 /// Below this limit, [`IndexScan::proofs`] does not halve it: surplus rows cost less than more statements.
@@ -39,20 +39,23 @@ impl IndexScan {
             Self::Lists(tags, Some(kinds)) if tags.len() == 1 && kinds.len() == 1 => {
                 return Some(whole_list(tags[0], kinds[0], range, parameters));
             }
-            _ if self.count_paths() >= TWO_PASS_PATHS => return None,
+            _ if self.estimated_paths() >= TWO_PASS_PATHS => return None,
             Self::Authors(..) => (is_marked(marks, parameters), "x.id_rest"),
             Self::Tags(..) | Self::Kinds(_) => ("true".to_owned(), "NULL::bytea"),
             _ => return None,
         };
 
-        let (paths, condition) = self.paths(parameters)?;
+        let Paths {
+            select: paths,
+            condition,
+        } = self.paths(parameters)?;
         let columns =
             format!(", x.kind, {is_match} AS is_match, NULL::bytea AS pubkey, {id_rest} AS id_rest");
         let rows = self.rows_with(&columns, condition, range, parameters);
         let unseen = parameters.kinds(unseen.iter().copied());
         let paths = format!("SELECT * FROM ({paths}) p WHERE p.kind <> ALL ({unseen})");
         let most = parameters.size(limit);
-        if self.count_paths() == 1 {
+        if self.estimated_paths() == 1 {
             return Some(format!(
                 "SELECT w.*, false AS ends_early FROM ({paths}) p CROSS JOIN LATERAL ({rows} LIMIT {most}) w"
             ));
@@ -92,7 +95,10 @@ impl IndexScan {
             _ => return None,
         };
 
-        let (paths, condition) = self.paths(parameters)?;
+        let Paths {
+            select: paths,
+            condition,
+        } = self.paths(parameters)?;
         let unseen = parameters.kinds(unseen.iter().copied());
         Some(DistinctRows {
             paths: format!("SELECT * FROM ({paths}) p WHERE p.kind <> ALL ({unseen})"),

@@ -88,7 +88,7 @@ impl Batch<'_> {
             parts.push(sums);
             format!(
                 " RETURNING {}",
-                sums::returning(&format!("part_{}", parts.len() - 1))
+                sums::select_too_large(&format!("part_{}", parts.len() - 1))
             )
         });
 
