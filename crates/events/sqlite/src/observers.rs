@@ -7,11 +7,11 @@
 //! Ephemeral events are not in the log. While other processes follow it, they pass through a small table
 //! (`ephemeral.rs`).
 //!
-//! A *follower* is an open store that has a follower thread. It *registers* with a row in `esker_event_followers`,
-//! which expires unless it is renewed. Writers send wakes and ephemeral events only while another follower has such a
-//! row.
+//! A *follower* is an open store that has a follower thread. Writers send wakes and ephemeral events only while another
+//! follower is registered (`registration.rs`).
 
 mod ephemeral;
+mod registration;
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -25,21 +25,21 @@ use std::{
 
 use esker_db_sqlite::{
     Channel, Database, Error, RESERVED, Savepoint, Snapshot, WakeReceiver, Watermark, WeakDatabase, block_on,
-    is_writer_blocked, rusqlite::Connection,
+    is_writer_blocked,
 };
 use esker_events_api::{Change, Clock, Observer, PageLimits, damage::Damage};
 
-use self::ephemeral::{broadcast, ephemeral_after, newest_ephemeral};
 pub(crate) use self::ephemeral::{forget_ephemeral, has_old_ephemeral};
+use self::{
+    ephemeral::{broadcast, ephemeral_after, newest_ephemeral},
+    registration::has_other_followers,
+};
 use crate::{
     log::{self, Changes},
     view::newest_offset,
 };
 
-/// The time for which a follower's row is valid. The follower renews the row after half of that time.
-const REGISTRATION_LIFETIME: Duration = Duration::from_hours(1);
-
-/// The time between two checks whether the row must be renewed. One long timer would ignore a suspend.
+/// The time between two checks whether the registration must be renewed. One long timer would ignore a suspend.
 const RENEWAL_CHECK: Duration = Duration::from_secs(5);
 
 /// The time for which adding the first observer waits for the registration, if another transaction has the write lock.
@@ -67,10 +67,9 @@ pub(crate) struct Observers {
 #[derive(Default)]
 struct FollowerState {
     /// The offset of the last reported change. `None` if this handle does not follow the log.
-    offset: Option<i64>,
-    /// The newest offset that this handle has committed. The follower thread reads on until it has reported that
-    /// offset.
-    committed: i64,
+    reported_to: Option<i64>,
+    /// The follower thread reads on until it has reported this offset.
+    newest_own_commit: i64,
     /// The `number` of the last row that was read from the table of ephemeral events.
     last_ephemeral: i64,
     /// Grows when the last observer leaves, which ends the thread.
@@ -108,17 +107,13 @@ impl Observers {
     /// Adds an observer. With the first one, this handle begins to follow the log.
     pub(crate) fn add(self: &Arc<Self>, database: &Database, observer: Observer) {
         let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_following = self.state().offset.is_some();
+        let is_following = self.state().reported_to.is_some();
         if !is_following
             && let Err(error) = self.start_following(database)
             && !matches!(error.downcast_ref(), Some(Error::Closed))
         {
             tracing::warn!(%error, "live subscribers get only the events that this process stores");
         }
-        self.push(observer);
-    }
-
-    fn push(&self, observer: Observer) {
         self.callbacks
             .write()
             .unwrap_or_else(PoisonError::into_inner)
@@ -134,7 +129,7 @@ impl Observers {
 
         // The wake makes the thread notice the new generation, and end.
         if list.is_empty() {
-            state.offset = None;
+            state.reported_to = None;
             state.generation += 1;
             database.wake_here(&channel());
         }
@@ -147,13 +142,17 @@ impl Observers {
     /// Calls every observer, unless there are no changes.
     fn notify(&self, changes: &[Change]) {
         if !changes.is_empty() {
-            self.notify_even_if_empty(changes);
+            self.call_observers(changes);
         }
     }
 
-    /// Calls every observer. An empty list tells them to read the log again themselves, which they must do after a jump
-    /// or a failure of the handle.
-    fn notify_even_if_empty(&self, changes: &[Change]) {
+    /// An empty list tells the observers to read the log again themselves, which they must do after a jump or a failure
+    /// of the handle.
+    fn ask_observers_to_reread(&self) {
+        self.call_observers(&[]);
+    }
+
+    fn call_observers(&self, changes: &[Change]) {
         for observer in self
             .callbacks
             .read()
@@ -167,7 +166,7 @@ impl Observers {
     /// Tells of a write's changes after its commit: the observers of this handle, and the followers in other
     /// processes. Observers do not wait for the flush, so a subscriber may get an event before its publisher
     /// gets the `OK`.
-    pub(crate) fn tell_after_commit(
+    pub(crate) fn notify_after_commit(
         self: &Arc<Self>,
         savepoint: &mut Savepoint<'_>,
         changes: Vec<Change>,
@@ -183,12 +182,12 @@ impl Observers {
         }
 
         let observers = Arc::clone(self);
-        savepoint.after_commit(move || observers.committed(&changes));
+        savepoint.after_commit(move || observers.notify_of_own_commit(&changes));
         Ok(())
     }
 
     /// Tells the observers of the changes that one write of this handle has committed.
-    fn committed(&self, changes: &[Change]) {
+    fn notify_of_own_commit(&self, changes: &[Change]) {
         let mut state = self.state();
         let mut offsets = changes.iter().filter_map(Change::offset);
         // Ephemeral events have no offsets, so a write of only such events has no order to keep.
@@ -196,13 +195,13 @@ impl Observers {
             return self.notify(changes);
         };
         let last = offsets.next_back().unwrap_or(first);
-        state.committed = last;
+        state.newest_own_commit = last;
         self.durable.commit(last);
 
         // Report directly if this handle does not follow the log, or if these changes are the very next ones.
-        if state.offset.is_none_or(|offset| offset + 1 == first) {
+        if state.reported_to.is_none_or(|offset| offset + 1 == first) {
             // The offset stays `None` if this handle does not follow the log.
-            state.offset = state.offset.and(Some(last));
+            state.reported_to = state.reported_to.and(Some(last));
             return self.notify(changes);
         }
 
@@ -232,11 +231,11 @@ impl Observers {
         thread::Builder::new()
             .name("esker-follower".to_owned())
             .spawn(move || {
-                block_on(observers.catch_up(&weak));
+                block_on(observers.register_and_read_log(&weak));
                 drop(starting);
                 block_on(observers.follow_wakes(&weak, wakes, generation));
             })?;
-        state.offset = Some(offset);
+        state.reported_to = Some(offset);
         state.last_ephemeral = ephemeral;
         drop(state);
 
@@ -259,19 +258,19 @@ impl Observers {
             }
             // `None` means that the wait has timed out.
             if wake.is_some() || self.must_register() {
-                self.catch_up(database).await;
+                self.register_and_read_log(database).await;
             }
         }
 
         // Readers that wait for changes then read again, and get the error (DB-24).
         if database.upgrade().is_some_and(|database| has_failed(&database)) {
-            self.notify_even_if_empty(&[]);
+            self.ask_observers_to_reread();
         }
     }
 
-    /// Renews this handle's row if that is due, and then reads the log. The order matters, because commits that precede
-    /// the row send no wake.
-    async fn catch_up(&self, database: &WeakDatabase) {
+    /// Renews this handle's registration if that is due, and then reads the log. The order matters, because commits that precede
+    /// the registration send no wake.
+    async fn register_and_read_log(&self, database: &WeakDatabase) {
         let Some(database) = database.upgrade() else {
             return;
         };
@@ -282,7 +281,7 @@ impl Observers {
             tracing::warn!(%error, "live subscribers may miss ephemeral events of other processes");
         }
 
-        if let Err(error) = self.tell_next(&database).await
+        if let Err(error) = self.notify_from_log(&database).await
             && !matches!(error, Error::Closed)
         {
             tracing::warn!(%error, "events from other processes will reach live subscribers late");
@@ -290,11 +289,11 @@ impl Observers {
     }
 
     /// Tells the observers of everything that was committed until now.
-    async fn tell_next(&self, database: &Database) -> Result<(), Error> {
+    async fn notify_from_log(&self, database: &Database) -> Result<(), Error> {
         loop {
             let (offset, ephemeral) = {
                 let state = self.state();
-                (state.offset, state.last_ephemeral)
+                (state.reported_to, state.last_ephemeral)
             };
             let Some(after) = offset else { return Ok(()) };
 
@@ -307,7 +306,7 @@ impl Observers {
                 let has_jumped = log::has_jumped(sql, after, changes.up_to)?;
                 Ok::<_, Error>((changes, has_jumped, ephemeral_after(sql, ephemeral, follower)?))
             };
-            let (next, has_jumped, (ephemerals, newest)) = database.read(Duration::MAX, read).await?;
+            let (next, has_jumped, (ephemerals, last_ephemeral)) = database.read(Duration::MAX, read).await?;
             let Changes {
                 list: changes,
                 up_to,
@@ -316,76 +315,31 @@ impl Observers {
 
             let mut state = self.state();
             // The state was unlocked during the read.
-            if (state.offset, state.last_ephemeral) != (offset, ephemeral) {
+            if (state.reported_to, state.last_ephemeral) != (offset, ephemeral) {
                 // Another thread has told of these changes, or of later ones.
                 continue;
             }
 
-            state.offset = Some(up_to);
-            state.last_ephemeral = newest;
+            state.reported_to = Some(up_to);
+            state.last_ephemeral = last_ephemeral;
             if has_jumped {
-                self.notify_even_if_empty(&[]);
+                self.ask_observers_to_reread();
             }
             self.notify(&changes);
             self.notify(&ephemerals);
 
             // This handle may have committed after the snapshot, and left those changes to this loop.
-            if is_end && state.committed <= up_to {
+            if is_end && state.newest_own_commit <= up_to {
                 return Ok(());
             }
         }
     }
 
-    /// Returns `true` if this handle has no row yet, or half of the row's lifetime has passed.
-    fn must_register(&self) -> bool {
-        let registered_at = self.state().registered_at;
-        let lifetime = REGISTRATION_LIFETIME.as_secs().cast_signed();
-        registered_at.is_none_or(|time| self.clock.now().saturating_sub(time) >= lifetime / 2)
-    }
-
-    /// Tells other processes that this handle follows the log.
-    async fn register(&self, database: &Database) -> Result<(), Error> {
-        let follower = self.follower_id;
-        let now = self.clock.now();
-        let until = now.saturating_add(REGISTRATION_LIFETIME.as_secs().cast_signed());
-        let write_row = move |savepoint: &mut Savepoint<'_>| {
-            let sql = savepoint.connection();
-            sql.execute("DELETE FROM esker_event_followers WHERE until <= ?1", [now])?;
-            let register = "INSERT OR REPLACE INTO esker_event_followers (follower, until) VALUES (?1, ?2)";
-            sql.execute(register, [follower, until])?;
-            Ok::<_, Error>(())
-        };
-
-        database.write(write_row).await?;
-        self.state().registered_at = Some(now);
-        Ok(())
-    }
-
     /// Tells the observers of everything that was committed, and other processes that this handle follows no
     /// more. If that fails, its row expires.
-    pub(crate) async fn end(&self, database: &Database) {
+    pub(crate) async fn close(&self, database: &Database) {
         // The handle may be closed already.
-        let _ = self.tell_next(database).await;
-        if self.state().registered_at.is_none() {
-            return;
-        }
-
-        let follower = self.follower_id;
-        let unregister = move |savepoint: &mut Savepoint<'_>| {
-            let forget = "DELETE FROM esker_event_followers WHERE follower = ?1";
-            savepoint.connection().execute(forget, [follower])?;
-            Ok::<_, Error>(())
-        };
-        if let Err(error) = database.write(unregister).await {
-            tracing::debug!(%error, "other processes write for this one for another hour");
-        }
+        let _ = self.notify_from_log(database).await;
+        self.unregister(database).await;
     }
-}
-
-/// Returns `true` if a handle other than `follower` has an unexpired registration.
-fn has_other_followers(sql: &Connection, follower: i64, now: i64) -> Result<bool, Error> {
-    let others = "SELECT EXISTS (SELECT 1 FROM esker_event_followers WHERE follower <> ?1 AND until > ?2)";
-    Ok(sql
-        .prepare_cached(others)?
-        .query_one([follower, now], |row| row.get(0))?)
 }

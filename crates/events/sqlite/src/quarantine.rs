@@ -1,15 +1,16 @@
 //! The quarantine: one table that no query reads (STORE-Q01 to Q03).
 //!
+//! It has the events that a ban or a sudden removal has taken out of the store, by *case*, and each is a [`Held`].
 //! A row's `cursor` is an increasing number that orders the events of a case.
 //!
 //! The [`Quarantine`] trait has two more tasks. It sets aside damaged events, and it lists and adds the honoured
 //! requests to vanish, which have a row in `esker_vanishes`.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use esker_db_sqlite::{
-    Error as DatabaseError, Headroom, Priority, Savepoint, Snapshot,
+    Error as DatabaseError, Headroom, Priority, Savepoint,
     rusqlite::{Connection, Row, params},
 };
 use esker_events_api::{
@@ -29,41 +30,42 @@ use crate::{
     writing::{quarantine_rows, remove::parse_stored},
 };
 
-/// Here and below, the case -1 is `versions::CASE`.
+/// Here and below, the case -1 is `versions::CASE`, which has the old versions of profiles and lists. The unary plus keeps
+/// SQLite from using the index by case.
 const CASES: &str = "SELECT case_number, count(*) FROM esker_quarantine WHERE +case_number <> -1 GROUP BY case_number ORDER BY case_number";
-const HONOURED: &str = "SELECT seq FROM esker_vanishes";
+const HONOURED_REQUESTS: &str = "SELECT seq FROM esker_vanishes";
 /// Puts the request to vanish at the offset `?2` in force, if that event is still stored.
-const HONOUR: &str =
+const HONOUR_REQUEST: &str =
     "INSERT OR IGNORE INTO esker_vanishes (author, seq) SELECT ?1, seq FROM esker_events WHERE seq = ?2";
-const SIZE: &str = "SELECT count(*) FROM esker_quarantine WHERE case_number = ?1";
+const CASE_SIZE: &str = "SELECT count(*) FROM esker_quarantine WHERE case_number = ?1";
 /// The events in the store that expire by `?1` and may enter the quarantine. `CROSS JOIN` makes SQLite scan the table
 /// of expiry times first.
 const EXPIRED: &str = "SELECT json, checksum, seq FROM esker_events_by_expiry x CROSS JOIN esker_events USING (seq) \
     WHERE x.expires <= ?1 AND kind NOT IN (5, 62) ORDER BY x.expires, seq";
-const READ: &str =
+const READ_CASE: &str =
     "SELECT cursor, id, json FROM esker_quarantine WHERE case_number = ?1 AND cursor > ?2 ORDER BY cursor";
 /// `?1` is an event's id, or the hash of its address (kind, author and `d` tag). Both have 32 bytes.
 const FIND: &str =
     "SELECT cursor, id, json FROM esker_quarantine WHERE (id = ?1 OR address = ?1) AND +case_number <> -1";
 const VERSIONS: &str = "SELECT cursor, id, json FROM esker_quarantine WHERE owner = ?1 AND +case_number = -1";
-const TAKE: &str = "DELETE FROM esker_quarantine WHERE id = ?1 RETURNING cursor, id, json";
+const DELETE_AND_RETURN: &str = "DELETE FROM esker_quarantine WHERE id = ?1 RETURNING cursor, id, json";
 const HAS_EVENTS: &str =
     "SELECT EXISTS (SELECT 1 FROM esker_quarantine WHERE owner = ?1 AND time <= ?2 AND +case_number <> -1)";
 
 /// Decodes a row with the columns `cursor`, `id` and `json`.
-fn held(row: &Row<'_>) -> Result<Held, DatabaseError> {
+fn decode_held(row: &Row<'_>) -> Result<Held, DatabaseError> {
     let json = Bytes::copy_from_slice(blob(row, 2)?);
     Ok(Held::new(row.get(0)?, EventId(row.get(1)?), json))
 }
 
-/// Runs `FIND`, `VERSIONS` or `TAKE` for each key, and returns the rows in the order of their cursors, without duplicates.
+/// Runs `FIND`, `VERSIONS` or `DELETE_AND_RETURN` for each key, and returns the rows in the order of their cursors, without duplicates.
 fn query_each_key(sql: &Connection, statement: &str, keys: &[[u8; 32]]) -> Result<Vec<Held>, DatabaseError> {
     let mut statement = sql.prepare_cached(statement)?;
     let mut found = BTreeMap::new();
     for key in keys {
         let mut rows = statement.query([key])?;
         while let Some(row) = rows.next()? {
-            let held = held(row)?;
+            let held = decode_held(row)?;
             found.insert(held.cursor, held);
         }
     }
@@ -84,15 +86,6 @@ impl From<DatabaseError> for ReleaseFailure {
 }
 
 impl SqliteStore {
-    /// Runs `work` on a snapshot, without a time limit.
-    pub(crate) fn read_snapshot<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&Connection) -> Result<T, DatabaseError> + Send + 'static,
-    ) -> BoxFuture<'_, Result<T, Error>> {
-        let read = move |snapshot: &mut Snapshot<'_>| work(snapshot.connection());
-        Box::pin(async move { self.database.read(Duration::MAX, read).await.map_err(error) })
-    }
-
     /// Takes events out of the quarantine, and returns how many reached the destination.
     fn release_in(
         &self,
@@ -100,7 +93,7 @@ impl SqliteStore {
         ids: &[[u8; 32]],
         to: Destination,
     ) -> Result<u64, ReleaseFailure> {
-        let taken = query_each_key(savepoint.connection(), TAKE, ids)?;
+        let taken = query_each_key(savepoint.connection(), DELETE_AND_RETURN, ids)?;
         // `Held::event` skips a row whose event is damaged.
         let events = || taken.iter().filter_map(Held::event);
 
@@ -122,7 +115,7 @@ impl SqliteStore {
                 events().try_for_each(|event| quarantine_rows::put(savepoint.connection(), case, &event))?;
             }
 
-            // `Destination::Nowhere`: `TAKE` has deleted the events already.
+            // `Destination::Nowhere`: `DELETE_AND_RETURN` has deleted the events already.
             _ => {}
         }
         Ok(taken.len() as u64)
@@ -144,7 +137,7 @@ impl Quarantine for SqliteStore {
             self.catch_up().await.map_err(error)?;
             self.database.checkpoint_early();
 
-            let moved = self.write(move |shared, savepoint| {
+            let write = self.write(move |shared, savepoint| {
                 let headroom = Headroom::measure(savepoint)?;
                 let sql = savepoint.connection();
                 let vanishing = Vanishing::read(sql)?;
@@ -164,7 +157,7 @@ impl Quarantine for SqliteStore {
                 headroom.check(savepoint, Priority::Urgent)?;
                 Ok(removed)
             });
-            moved.await.map_err(error)
+            write.await.map_err(error)
         })
     }
 
@@ -198,7 +191,11 @@ impl Quarantine for SqliteStore {
     }
 
     fn size(&self, case: i64) -> BoxFuture<'_, Result<u64, Error>> {
-        self.read_snapshot(move |sql| Ok(sql.prepare_cached(SIZE)?.query_one([case], |row| row.get(0))?))
+        self.read_snapshot(move |sql| {
+            Ok(sql
+                .prepare_cached(CASE_SIZE)?
+                .query_one([case], |row| row.get(0))?)
+        })
     }
 
     /// Skips damaged events, and records them.
@@ -220,13 +217,13 @@ impl Quarantine for SqliteStore {
 
     fn read(&self, case: i64, after: i64, limits: PageLimits) -> BoxFuture<'_, Result<Vec<Held>, Error>> {
         self.read_snapshot(move |sql| {
-            let mut statement = sql.prepare_cached(READ)?;
+            let mut statement = sql.prepare_cached(READ_CASE)?;
             let mut rows = statement.query([case, after])?;
 
             let mut page = Vec::new();
             let mut bytes = 0;
             while let Some(row) = rows.next()? {
-                let held = held(row)?;
+                let held = decode_held(row)?;
                 bytes += held.json.len();
                 page.push(held);
                 if page.len() >= limits.events || bytes >= limits.bytes {
@@ -277,7 +274,7 @@ impl Quarantine for SqliteStore {
 
     fn honoured_requests(&self) -> BoxFuture<'_, Result<Vec<i64>, Error>> {
         self.read_snapshot(|sql| {
-            let mut statement = sql.prepare(HONOURED)?;
+            let mut statement = sql.prepare(HONOURED_REQUESTS)?;
             Ok(statement
                 .query_map([], |row| row.get(0))?
                 .collect::<Result<_, _>>()?)
@@ -288,7 +285,7 @@ impl Quarantine for SqliteStore {
         let write = move |savepoint: &mut Savepoint<'_>| {
             savepoint
                 .connection()
-                .execute(HONOUR, [keys::author(author), offset])?;
+                .execute(HONOUR_REQUEST, [keys::author(author), offset])?;
             Ok::<_, DatabaseError>(())
         };
         Box::pin(async move { self.database.write(write).await.map_err(error) })

@@ -13,6 +13,7 @@ use std::{
 use bytes::Bytes;
 use esker_db_sqlite::{
     Database, Error as DatabaseError, Priority, Savepoint, Snapshot, block_on, check_free_space,
+    rusqlite::Connection,
 };
 use esker_events_api::{
     BoxFuture, Change, ChangeLog, Check, Detail, Error, EventStore, Filters, Guard, Indexes, Observer,
@@ -57,9 +58,9 @@ pub struct SqliteStore {
     catching_up: Background,
     /// The background task that removes the rows of vanished events.
     pub(crate) removing: Background,
-    /// See `Settings::background_removal`.
+    /// True if that task starts by itself after a request to vanish.
     background_removal: bool,
-    /// See `Settings::short_read`.
+    /// How long a query may run on its caller's thread.
     pub(crate) short_read: Duration,
 }
 
@@ -164,7 +165,7 @@ impl SqliteStore {
         &self,
         savepoint: &mut Savepoint<'_>,
         events: &[Arc<Event>],
-        lacking: &audience::PendingMoves,
+        pending_moves: &audience::PendingMoves,
         priority: Priority,
     ) -> Result<Vec<Outcome>, DatabaseError> {
         let BatchResult {
@@ -172,8 +173,10 @@ impl SqliteStore {
             changes,
             newest,
             is_vanishing,
-        } = self.shared.insert_batch(savepoint, events, lacking, priority)?;
-        self.observers.tell_after_commit(savepoint, changes)?;
+        } = self
+            .shared
+            .insert_batch(savepoint, events, pending_moves, priority)?;
+        self.observers.notify_after_commit(savepoint, changes)?;
 
         let store = self.clone();
         savepoint.after_commit(move || {
@@ -209,10 +212,19 @@ impl SqliteStore {
         self.database
             .write(move |savepoint: &mut Savepoint<'_>| {
                 let (value, changes) = work(&shared, savepoint)?;
-                observers.tell_after_commit(savepoint, changes)?;
+                observers.notify_after_commit(savepoint, changes)?;
                 Ok(value)
             })
             .await
+    }
+
+    /// Runs `work` on a snapshot, without a time limit.
+    pub(crate) fn read_snapshot<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Connection) -> Result<T, DatabaseError> + Send + 'static,
+    ) -> BoxFuture<'_, Result<T, Error>> {
+        let read = move |snapshot: &mut Snapshot<'_>| work(snapshot.connection());
+        Box::pin(async move { self.database.read(Duration::MAX, read).await.map_err(error) })
     }
 
     /// Returns the offsets of the events with these ids, leaving out the missing ones.
@@ -240,7 +252,7 @@ impl SqliteStore {
         let memtable = Arc::clone(&self.shared.memtable);
         let derive = move |snapshot: &mut Snapshot<'_>| {
             let newest = newest_offset(snapshot.connection())?;
-            memtable.derive(snapshot.connection(), newest)
+            memtable.catch_up(snapshot.connection(), newest)
         };
         self.database.read(Duration::MAX, derive).await
     }
@@ -382,8 +394,8 @@ impl EventStore for SqliteStore {
             self.trim_log().await?;
             // The tag index keeps the rows of removed events until it rewrites them. A sweep rewrites a bounded
             // number of rows, among those that are at least `PURGE_AFTER` old.
-            let began = self.shared.options.clock.now().saturating_sub(PURGE_AFTER);
-            self.purge_tag_rows(began, SWEEP_ROWS).await.map_err(error)?;
+            let begun_by = self.shared.options.clock.now().saturating_sub(PURGE_AFTER);
+            self.purge_tag_rows(begun_by, SWEEP_ROWS).await.map_err(error)?;
             Ok(removed)
         })
     }
@@ -393,25 +405,12 @@ impl EventStore for SqliteStore {
     }
 
     fn authors_missing_outbox(&self) -> BoxFuture<'_, Result<Vec<PublicKey>, Error>> {
-        Box::pin(async move {
-            self.database
-                .read(Duration::MAX, |snapshot: &mut Snapshot<'_>| {
-                    maintenance::authors_missing_outbox(snapshot.connection())
-                })
-                .await
-                .map_err(error)
-        })
+        self.read_snapshot(maintenance::authors_missing_outbox)
     }
 
     fn stats(&self) -> BoxFuture<'_, Result<Stats, Error>> {
         Box::pin(async move {
-            let mut stats = self
-                .database
-                .read(Duration::MAX, |snapshot: &mut Snapshot<'_>| {
-                    maintenance::stats(snapshot.connection())
-                })
-                .await
-                .map_err(error)?;
+            let mut stats = self.read_snapshot(maintenance::stats).await?;
             stats.disk_bytes = self.database.disk_bytes();
             Ok(stats)
         })
@@ -482,7 +481,7 @@ impl EventStore for SqliteStore {
 
     fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            self.observers.end(&self.database).await;
+            self.observers.close(&self.database).await;
             self.database.close().await;
         })
     }

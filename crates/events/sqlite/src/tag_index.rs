@@ -25,6 +25,7 @@
 //!   snapshot.
 
 mod block;
+mod bloom;
 pub(crate) mod compaction;
 mod cursor;
 mod flush;
@@ -36,6 +37,7 @@ pub(crate) mod part;
 mod policy;
 pub(crate) mod removed;
 pub(crate) mod rows;
+mod segment_cursor;
 pub(crate) mod segments;
 pub(crate) mod shards;
 mod step;
@@ -174,7 +176,7 @@ impl Memtable {
 
     /// Fills the memtable up to `last`, the newest `seq` of a snapshot, and drops the rows that other
     /// processes have flushed.
-    pub(crate) fn derive(&self, sql: &Connection, last: i64) -> Result<(), Error> {
+    pub(crate) fn catch_up(&self, sql: &Connection, last: i64) -> Result<(), Error> {
         if !self.is_behind(last) {
             return Ok(());
         }
@@ -186,12 +188,12 @@ impl Memtable {
         let derived = self.derive_rows(sql, from, last)?;
         // Fewer events than `seq`s means a gap. That may be a removed event, which gets no rows here although an older
         // snapshot still sees it. So older snapshots must not use the memtable any more.
-        let complete = i64::try_from(derived.len()).unwrap_or(i64::MAX) >= last - from;
+        let has_gap = i64::try_from(derived.len()).unwrap_or(i64::MAX) < last - from;
 
         let mut rows = self.write();
         rows.shards.resize_with(SHARDS, ShardMemtable::default);
         rows.drop_flushed(shards.complete_to.iter().copied().enumerate());
-        if !complete {
+        if has_gap {
             rows.oldest_snapshot = rows.oldest_snapshot.max(last);
         }
 
@@ -204,8 +206,8 @@ impl Memtable {
 
     /// Adds the rows of the events that this process has just committed, with `after < seq <= last`. If the
     /// memtable lacks earlier events, as after another process's write, it leaves all of them to
-    /// [`derive`](Self::derive).
-    pub(crate) fn committed(&self, after: i64, last: i64, events: &[TagRows]) {
+    /// [`catch_up`](Self::catch_up).
+    pub(crate) fn add_committed(&self, after: i64, last: i64, events: &[TagRows]) {
         let mut rows = self.write();
         if rows
             .derived_to
@@ -232,19 +234,18 @@ impl Memtable {
         self.read().derived_to.is_none_or(|derived_to| derived_to < last)
     }
 
-    /// Returns the input of a shard's flush: the shard's new `complete_to`, and the rows to write. `complete` is its
-    /// present `complete_to`.
-    pub(crate) fn unflushed(&self, shard: usize, complete: i64) -> (i64, Vec<Row>) {
+    /// Returns the input of a shard's flush: the shard's new `complete_to`, and the rows to write.
+    pub(crate) fn unflushed(&self, shard: usize, complete_to: i64) -> (i64, Vec<Row>) {
         let rows = self.read();
         let derived_to = rows.derived_to.expect("a flush derives the rows first");
         (
-            derived_to.max(complete),
-            rows.shards[shard].after(complete, &rows.events),
+            derived_to.max(complete_to),
+            rows.shards[shard].after(complete_to, &rows.events),
         )
     }
 
     /// Drops the rows of each of these shards up to its `seq`, because the file has them.
-    pub(crate) fn flushed(&self, complete_to: Vec<(usize, i64)>) {
+    pub(crate) fn drop_flushed(&self, complete_to: Vec<(usize, i64)>) {
         self.write().drop_flushed(complete_to);
     }
 

@@ -43,9 +43,9 @@ pub(crate) const EVENT: &str = "SELECT json, checksum, expires FROM esker_events
 
 /// Once this many reads have found no event, an operation checks the bitmap of removed events before each further read,
 /// which is then cheaper.
-const MISSES: u32 = 8;
+const MISSES_BEFORE_BITMAP: u32 = 8;
 
-/// The most expired events that [`View::hidden`] lists.
+/// The most expired events that [`View::list_expired`] lists.
 const MOST_EXPIRED: usize = 10_000;
 
 /// The most bytes of events that `View::prefetched` takes. Further events are read again when they are needed.
@@ -76,8 +76,7 @@ pub(crate) struct View<'c> {
     pub(crate) reach: &'c [Reach],
     /// Whether the store assigns audiences. `None` until that was read.
     has_audiences: Cell<Option<bool>>,
-    /// The newest committed offset.
-    pub(crate) last: i64,
+    pub(crate) newest_offset: i64,
     /// Events that expire at this time or before are hidden.
     expired_by: Option<i64>,
     /// Hides the vanished events, unless the scope includes them.
@@ -104,8 +103,8 @@ impl<'c> View<'c> {
         scope: Scope,
         options: &Options,
     ) -> Result<Self, Error> {
-        let last = newest_offset(sql)?;
-        let cached = (scope == Scope::Visible).then(|| event_cache.at(sql, last));
+        let newest_offset = newest_offset(sql)?;
+        let cached = (scope == Scope::Visible).then(|| event_cache.at(sql, newest_offset));
 
         Ok(Self {
             sql,
@@ -115,7 +114,7 @@ impl<'c> View<'c> {
             may_run_long: true,
             reach: &[],
             has_audiences: Cell::new(None),
-            last,
+            newest_offset,
             expired_by: (scope == Scope::Visible && options.hide_expired).then(|| options.clock.now()),
             vanishing: match scope {
                 Scope::Visible | Scope::Stored => Vanishing::read(sql)?,
@@ -123,7 +122,7 @@ impl<'c> View<'c> {
             },
             segments: OnceCell::new(),
             misses: Cell::new(0),
-            removed: RefCell::new(Removed::new(sql, last)),
+            removed: RefCell::new(Removed::new(sql, newest_offset)),
             read_ahead: RefCell::default(),
             prefetched: RefCell::default(),
             prefetched_bytes: Cell::new(0),
@@ -161,14 +160,13 @@ impl<'c> View<'c> {
         }
 
         let mut stored = self.prefetched.borrow_mut().remove(&key.seq);
-        // True if the event comes from the read-ahead.
-        let mut is_scanned = false;
+        let mut is_from_read_ahead = false;
         if stored.is_none() {
             *reads += 1;
             let scanned = self.read_ahead.borrow_mut().take(self.sql, key.seq, upcoming)?;
             // The event must have the key that was asked for, in case a damaged offset has led to another event.
             stored = scanned.filter(|stored| Key::of(&Canonical::new(&stored.json), key.seq) == key);
-            is_scanned = stored.is_some();
+            is_from_read_ahead = stored.is_some();
         }
         if stored.is_none() {
             stored = self.read_event(key, statement)?;
@@ -182,7 +180,7 @@ impl<'c> View<'c> {
         // Events from the read-ahead are cheap to read again, so the cache takes only some of them.
         if let Some(cached) = self
             .cached
-            .filter(|cached| !is_scanned || cached.wants_scanned(key))
+            .filter(|cached| !is_from_read_ahead || cached.wants_scanned(key))
         {
             // The cache gets the event's own key, so that a removal evicts it even if the index row is
             // damaged.
@@ -200,7 +198,7 @@ impl<'c> View<'c> {
             // snapshot, it is damage. `&[]` says that nothing of the event could be read.
             Ok(None) => {
                 self.misses.set(self.misses.get().saturating_add(1));
-                if key.seq <= self.last && !self.is_removed(key)? {
+                if key.seq <= self.newest_offset && !self.is_removed(key)? {
                     self.damage().note(key.seq, &[]);
                 }
                 return Ok(None);
@@ -226,7 +224,7 @@ impl<'c> View<'c> {
 
     /// Returns the `seq` of each event that is hidden as expired, in ascending order. Returns `None` if there are too
     /// many, or if vanished events are hidden too. The caller must then check each event.
-    pub(crate) fn hidden(&self) -> Result<Option<Vec<i64>>, Error> {
+    pub(crate) fn list_expired(&self) -> Result<Option<Vec<i64>>, Error> {
         let expired = self
             .expired_by
             .map(|now| maintenance::expired(self.sql, now, MOST_EXPIRED + 1));
@@ -239,9 +237,9 @@ impl<'c> View<'c> {
         self.removed.borrow_mut().has(key.seq)
     }
 
-    /// Returns `true` for a removed event, but checks only after [`MISSES`] reads have found no event.
+    /// Returns `true` for a removed event, but checks only after [`MISSES_BEFORE_BITMAP`] reads have found no event.
     pub(crate) fn is_known_as_removed(&self, key: Key) -> Result<bool, Error> {
-        Ok(self.misses.get() >= MISSES && self.is_removed(key)?)
+        Ok(self.misses.get() >= MISSES_BEFORE_BITMAP && self.is_removed(key)?)
     }
 
     /// Returns `false` for an expired or vanished event that this operation's scope hides.
@@ -257,12 +255,12 @@ impl<'c> View<'c> {
 
     /// Returns `true` if the tag index lacks its newest rows, as after an open or another process's write.
     pub(crate) fn is_memtable_behind(&self) -> bool {
-        self.memtable.is_behind(self.last)
+        self.memtable.is_behind(self.newest_offset)
     }
 
     /// Collects the memtable's rows with these tags and kinds. Returns `false` if the snapshot is too old for
     /// the memtable, or if the memtable is behind and this thread may not fill it.
-    pub(crate) fn gather(
+    pub(crate) fn gather_from_memtable(
         &self,
         tags: &[i64],
         kinds: Option<&[u16]>,
@@ -273,10 +271,10 @@ impl<'c> View<'c> {
         }
 
         // Add the rows that the memtable lacks, by deriving them from the stored events.
-        self.memtable.derive(self.sql, self.last)?;
+        self.memtable.catch_up(self.sql, self.newest_offset)?;
         Ok(self
             .memtable
-            .gather(self.last, self.shards()?, tags, kinds, newest))
+            .gather(self.newest_offset, self.shards()?, tags, kinds, newest))
     }
 
     /// The tag index in the file. Its state is read once.

@@ -61,7 +61,7 @@ impl EngineTurn for WriteTurn<'_> {
         self.in_savepoint(held, move |store, savepoint| {
             let seqs = find(store, savepoint, &ids)?;
             let (removed, changes) = store.shared.remove_slice(savepoint, &seqs, Reason::Erased)?;
-            store.observers.tell_after_commit(savepoint, changes)?;
+            store.observers.notify_after_commit(savepoint, changes)?;
             Ok(removed)
         })
     }

@@ -1,4 +1,4 @@
-//! Inserts and removes events in the writer's transaction.
+//! Inserts events in the writer's transaction.
 //!
 //! For each event, [`admission::decide`] consults the stored events through [`FileFacts`]. If it keeps the event, the
 //! events that it replaces or deletes are removed, and its own rows are written. Each event of a batch gets an
@@ -37,12 +37,7 @@ use crate::{
     tag_index::{Memtable, rows::TagRows, segments::Segments, shards::SHARDS},
     vanishing::{UnfinishedVanish, Vanishing},
     view::newest_offset,
-    writing::{
-        added::Added,
-        facts::FileFacts,
-        remove::{fetch, parse_stored, remove},
-        tally::Tally,
-    },
+    writing::{added::Added, facts::FileFacts, remove::remove, tally::Tally},
 };
 
 /// The most events that one write removes, unless a single event removes more.
@@ -83,16 +78,16 @@ struct Batch {
 
 impl Batch {
     /// Adds the outcome and the effects of an event of the input.
-    fn absorb(&mut self, outcome: Outcome, done: EventResult) {
+    fn absorb(&mut self, outcome: Outcome, result: EventResult) {
         self.outcomes.push(outcome);
-        self.absorb_effects(done);
+        self.absorb_effects(result);
     }
 
     /// Adds effects that have no outcome, such as those of moving a stored event into a room.
-    fn absorb_effects(&mut self, done: EventResult) {
-        self.changes.extend(done.changes);
-        self.tally.absorb(done.tally);
-        self.rows.extend(done.rows);
+    fn absorb_effects(&mut self, result: EventResult) {
+        self.changes.extend(result.changes);
+        self.tally.absorb(result.tally);
+        self.rows.extend(result.rows);
     }
 
     /// Appends a later batch. `self` has only the effects of moving stored events into rooms, so it is empty if it has
@@ -109,7 +104,7 @@ impl Batch {
     }
 }
 
-/// The result of one event, dropped with its savepoint if the event fails.
+/// What one event has changed, dropped with its savepoint if the event fails.
 #[derive(Default)]
 struct EventResult {
     tally: Tally,
@@ -123,12 +118,12 @@ impl SharedState {
     /// The events share one savepoint, because each savepoint copies every page that changes in it. If an
     /// event fails, the batch is repeated with a savepoint for each event, so that the others are stored.
     ///
-    /// `lacking` names stored events that still need an audience. They get it before the new events are inserted.
+    /// `pending_moves` names stored events that still need an audience. They get it before the new events are inserted.
     pub(crate) fn insert_batch(
         &self,
         savepoint: &mut Savepoint<'_>,
         events: &[Arc<Event>],
-        lacking: &PendingMoves,
+        pending_moves: &PendingMoves,
         priority: Priority,
     ) -> Result<BatchResult, Error> {
         let now = self.options.clock.now();
@@ -156,24 +151,11 @@ impl SharedState {
                 added: &added,
                 cached_version: None,
             };
-            events = Cow::Owned(self.assign(&facts, (&events, lacking), now, &mut moves)?);
+            events = Cow::Owned(self.assign_audiences(&facts, (&events, pending_moves), now, &mut moves)?);
         }
 
-        // Try all events in one savepoint.
         let events = &*events;
-        let together = savepoint.savepoint(|savepoint| {
-            let headroom = Headroom::measure(savepoint)?;
-            let mut batch = Batch::default();
-            let segments = Segments::read(savepoint.connection(), &self.memtable.segments)?;
-            for event in events {
-                let mut done = EventResult::default();
-                let outcome = self.insert(&segments, &added, event, now, &mut vanishing, &mut done)?;
-                batch.absorb(outcome, done);
-            }
-            // This fails if the batch has taken space that is reserved for more urgent writes.
-            headroom.check(savepoint, priority)?;
-            Ok::<_, Error>(batch)
-        });
+        let together = self.insert_in_one_savepoint(savepoint, &added, events, priority, now, &mut vanishing);
         let batch = match together {
             Ok(batch) => batch,
             // SQLite rolled back the whole transaction.
@@ -196,7 +178,7 @@ impl SharedState {
         let newest = rows.last().map_or(before, |event| event.shared.key.seq);
         if newest > before {
             let memtable = Arc::clone(&self.memtable);
-            savepoint.after_commit(move || memtable.committed(before, newest, &rows));
+            savepoint.after_commit(move || memtable.add_committed(before, newest, &rows));
         }
 
         Ok(BatchResult {
@@ -204,6 +186,31 @@ impl SharedState {
             changes,
             newest,
             is_vanishing: vanishing.any,
+        })
+    }
+
+    /// Inserts all events in one savepoint, which is rolled back if any of them fails.
+    fn insert_in_one_savepoint(
+        &self,
+        savepoint: &mut Savepoint<'_>,
+        added: &Added,
+        events: &[Arc<Event>],
+        priority: Priority,
+        now: i64,
+        vanishing: &mut Vanishing,
+    ) -> Result<Batch, Error> {
+        savepoint.savepoint(|savepoint| {
+            let headroom = Headroom::measure(savepoint)?;
+            let mut batch = Batch::default();
+            let segments = Segments::read(savepoint.connection(), &self.memtable.segments)?;
+            for event in events {
+                let mut result = EventResult::default();
+                let outcome = self.insert_event(&segments, added, event, now, vanishing, &mut result)?;
+                batch.absorb(outcome, result);
+            }
+            // This fails if the batch has taken space that is reserved for more urgent writes.
+            headroom.check(savepoint, priority)?;
+            Ok::<_, Error>(batch)
         })
     }
 
@@ -221,67 +228,23 @@ impl SharedState {
         for event in events {
             let inserted = savepoint.savepoint(|savepoint| {
                 let headroom = Headroom::measure(savepoint)?;
-                let mut done = EventResult::default();
+                let mut result = EventResult::default();
                 let segments = Segments::read(savepoint.connection(), &self.memtable.segments)?;
-                let outcome = self.insert(&segments, added, event, now, vanishing, &mut done)?;
+                let outcome = self.insert_event(&segments, added, event, now, vanishing, &mut result)?;
 
                 // Deletions may use the reserve of a nearly full disk, because they free space.
                 let withdraws = matches!(event.kind(), kind::DELETION | kind::VANISH);
                 headroom.check(savepoint, if withdraws { Priority::Urgent } else { priority })?;
-                Ok::<_, Error>((outcome, done))
+                Ok::<_, Error>((outcome, result))
             });
 
             match inserted {
-                Ok((outcome, done)) => batch.absorb(outcome, done),
+                Ok((outcome, result)) => batch.absorb(outcome, result),
                 Err(error) if savepoint.connection().is_autocommit() => return Err(error),
                 Err(error) => batch.outcomes.push(Outcome::Failed(error.to_string())),
             }
         }
         Ok(batch)
-    }
-
-    /// Removes up to [`SLICE`] events. Returns how many of them had not already vanished, and the changes.
-    pub(crate) fn remove_slice(
-        &self,
-        savepoint: &mut Savepoint<'_>,
-        seqs: &[i64],
-        reason: Reason,
-    ) -> Result<(u64, Vec<Change>), Error> {
-        // This call makes the memtable catch up with the committed events, which must happen before the write changes
-        // anything. Its result is not needed.
-        Added::of(savepoint, &self.memtable)?;
-        let sql = savepoint.connection();
-        let before = newest_offset(sql)?;
-        let now = self.options.clock.now();
-        let vanishing = Vanishing::read(sql)?;
-
-        let mut stored = 0;
-        let mut tally = Tally::default();
-        let mut changes = Vec::with_capacity(seqs.len());
-        for &seq in seqs {
-            let Some(json) = fetch(sql, seq)? else { continue };
-            let has_vanished = vanishing.hides(sql, seq, Canonical::new(&json))?;
-            stored += u64::from(!has_vanished);
-            let reason = if has_vanished { Reason::Vanished } else { reason };
-
-            let event = parse_stored(json)?;
-            remove(
-                sql,
-                self.secret,
-                seq,
-                &event,
-                (reason, now),
-                &mut tally,
-                &mut changes,
-            )?;
-        }
-
-        tally.write(sql)?;
-        let memtable = Arc::clone(&self.memtable);
-        let newest = newest_offset(sql)?;
-        // Removals use up offsets, so the memtable must advance although it gets no rows.
-        savepoint.after_commit(move || memtable.committed(before, newest, &[]));
-        Ok((stored, changes))
     }
 
     /// Flushes if `new_rows` more rows would overfill the memtable. The work is proportional to the new rows, so that
@@ -296,15 +259,15 @@ impl SharedState {
         self.flush(savepoint, SHARDS, new_rows.max(excess / SHARDS).max(1))
     }
 
-    /// Decides on one event, applies the decision, and adds its effects to `done`.
-    fn insert(
+    /// Decides on one event, applies the decision, and adds its effects to `result`.
+    fn insert_event(
         &self,
         segments: &Segments<'_>,
         added: &Added,
         event: &Arc<Event>,
         now: i64,
         vanishing: &mut Vanishing,
-        done: &mut EventResult,
+        result: &mut EventResult,
     ) -> Result<Outcome, Error> {
         let sql = segments.sql;
         let mut facts = FileFacts {
@@ -326,12 +289,14 @@ impl SharedState {
             // An ephemeral event goes to the observers without being stored.
             Decision::Broadcast => {
                 let event = Arc::clone(event);
-                done.changes
+                result
+                    .changes
                     .push(Change::Accepted(Accepted { offset: None, event }));
                 Ok(Outcome::Ephemeral)
             }
             Decision::Keep(effects) => {
-                // These are only candidates. One that has vanished loses its rows in any case.
+                // The index finds only candidates for what the event replaces or deletes. A candidate that has vanished loses
+                // its rows in any case.
                 for seq in facts.removable(event, &effects)? {
                     let Some(stored) = facts.event(seq)? else { continue };
                     let reason = if vanishing.hides(sql, seq, Canonical::new(stored.json()))? {
@@ -349,15 +314,15 @@ impl SharedState {
                             seq,
                             &stored,
                             (reason, now),
-                            &mut done.tally,
-                            &mut done.changes,
+                            &mut result.tally,
+                            &mut result.changes,
                         )?;
                     }
                 }
 
                 // A deletion request deletes the events that it names in the quarantine too.
                 quarantine_rows::delete_named(sql, event, &effects)?;
-                self.store_admitted(sql, added, event, effects.vanished, done)?;
+                self.store_admitted(sql, added, event, effects.vanished, result)?;
                 vanishing.any |= effects.vanished.is_some();
                 Ok(Outcome::Stored)
             }
@@ -372,7 +337,7 @@ impl SharedState {
         added: &Added,
         event: &Arc<Event>,
         vanished: Option<(PublicKey, i64)>,
-        done: &mut EventResult,
+        result: &mut EventResult,
     ) -> Result<(), Error> {
         let seq = self.write_rows(sql, event, vanished)?;
 
@@ -388,12 +353,12 @@ impl SharedState {
             added.insert(self.held_key(), seq);
         }
 
-        done.tally.stored(event);
-        done.changes.push(Change::Accepted(Accepted {
+        result.tally.stored(event);
+        result.changes.push(Change::Accepted(Accepted {
             offset: Some(seq),
             event: Arc::clone(event),
         }));
-        done.rows = Some(TagRows::of(&**event, seq, self.secret, &added.indexes.borrow()));
+        result.rows = Some(TagRows::of(&**event, seq, self.secret, &added.indexes.borrow()));
         Ok(())
     }
 

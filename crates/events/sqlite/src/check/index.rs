@@ -1,7 +1,10 @@
 //! The SQLite side of the integrity check that compares the index tables with the events.
 //!
-//! [`compare`](esker_events_api::check::compare) drives that comparison through the trait [`Tables`]. It knows only
-//! numbered tables of [`IndexRow`]s, so two structures are presented as further tables:
+//! [`compare`](esker_events_api::check::compare) drives it through the trait [`Tables`]. It first reads all events and
+//! rows in separate snapshots, so a difference is only a suspicion. It then has each *incomplete* event, which lacks a
+//! row, and each *stray* row, which has no event, examined again in one transaction, and repaired if asked to.
+//!
+//! It knows only numbered tables of [`IndexRow`]s, so two structures are presented as further tables:
 //!
 //! - `EVENT_ROW` stands for the columns `kind` and `expires` of `esker_events`.
 //! - `BY_TAG` stands for the [tag index](crate::tag_index), whose own type of row is [`Row`]. Rows that were not
@@ -50,23 +53,23 @@ const DIRECTORY_BYTES: u64 = 8 << 20;
 const EVENT_ROW: usize = rows::NAMES.len();
 
 /// Reads the events after the `seq` `?1`. `damage::intact` verifies the first column against the second.
-const NEXT: &str =
+const NEXT_EVENTS: &str =
     "SELECT json, checksum, seq, kind, coalesce(expires, 0) FROM esker_events WHERE seq > ?1 ORDER BY seq";
 /// Tests whether an event's own row has this kind and expiration. 0 stands for no expiration.
-const HAS_OWN: &str = "SELECT EXISTS (SELECT 1 FROM esker_events \
+const HAS_EVENT_ROW: &str = "SELECT EXISTS (SELECT 1 FROM esker_events \
     WHERE seq = ?1 AND kind = ?2 AND coalesce(expires, 0) = ?3)";
 /// Repairs those two columns.
-const SET_OWN: &str = "UPDATE esker_events SET kind = ?2, expires = nullif(?3, 0) WHERE seq = ?1";
+const SET_EVENT_ROW: &str = "UPDATE esker_events SET kind = ?2, expires = nullif(?3, 0) WHERE seq = ?1";
 
 /// The tables during one check.
 pub(super) struct CheckedTables<'s> {
     store: &'s SqliteStore,
-    expected: ExpectedRows,
+    checker: RowChecker,
 }
 
-/// Derives the rows that events should have, and compares them with the file.
+/// Derives the rows that events should have, compares them with the file, and repairs it.
 #[derive(Clone)]
-struct ExpectedRows {
+struct RowChecker {
     shared: SharedState,
     /// How far each shard of the tag index was flushed when the check began.
     shards: Arc<Shards>,
@@ -79,7 +82,7 @@ impl<'s> CheckedTables<'s> {
         let shards = store.read_snapshot(Shards::read).await?;
         Ok(Self {
             store,
-            expected: ExpectedRows {
+            checker: RowChecker {
                 shared: store.shared.clone(),
                 shards: Arc::new(shards),
                 segments: Arc::new(SegmentCache::new(DIRECTORY_BYTES)),
@@ -105,13 +108,13 @@ impl Tables for CheckedTables<'_> {
     }
 
     async fn events(&self, after: i64, check: Check) -> Result<Vec<Examined>, Error> {
-        let expected = self.expected.clone();
-        let read = move |sql: &Connection| expected.events(sql, after, check);
+        let checker = self.checker.clone();
+        let read = move |sql: &Connection| checker.examine_events(sql, after, check);
         self.store.read_snapshot(read).await
     }
 
     fn compares(&self, row: &IndexRow) -> bool {
-        self.expected.is_compared(row)
+        self.checker.is_compared(row)
     }
 
     async fn rows(&self, table: usize, after: Option<IndexRow>) -> Result<Vec<IndexRow>, Error> {
@@ -119,7 +122,7 @@ impl Tables for CheckedTables<'_> {
             // These rows were read together with the events.
             return Ok(Vec::new());
         }
-        let cache = Arc::clone(&self.expected.segments);
+        let cache = Arc::clone(&self.checker.segments);
         let read = move |sql: &Connection| match table {
             rows::BY_TAG => tags::next(&Segments::read(sql, &cache)?, after),
             _ => rows::next(sql, table, after),
@@ -128,14 +131,14 @@ impl Tables for CheckedTables<'_> {
     }
 
     async fn incomplete(&self, seqs: Vec<i64>, repair: bool) -> Result<Vec<Incomplete>, Error> {
-        let expected = self.expected.clone();
+        let checker = self.checker.clone();
         let work = move |sql: &Connection| {
-            let incomplete = seqs.iter().map(|seq| expected.incomplete(sql, *seq));
+            let incomplete = seqs.iter().map(|seq| checker.find_missing(sql, *seq));
             let incomplete: Vec<_> = incomplete
                 .filter_map(Result::transpose)
                 .collect::<Result<_, _>>()?;
             if repair {
-                expected.insert(sql, incomplete.iter().flat_map(|event| &event.missing))?;
+                checker.insert(sql, incomplete.iter().flat_map(|event| &event.missing))?;
             }
             Ok(incomplete)
         };
@@ -143,8 +146,8 @@ impl Tables for CheckedTables<'_> {
     }
 
     async fn stray(&self, rows: Vec<IndexRow>, repair: bool) -> Result<Vec<IndexRow>, Error> {
-        let expected = self.expected.clone();
-        let work = move |sql: &Connection| expected.stray(sql, rows, repair);
+        let checker = self.checker.clone();
+        let work = move |sql: &Connection| checker.find_stray(sql, rows, repair);
         self.store.read_or_write(repair, work).await
     }
 
@@ -154,7 +157,7 @@ impl Tables for CheckedTables<'_> {
     }
 }
 
-impl ExpectedRows {
+impl RowChecker {
     /// Returns `false` for a row of the tag index that was not flushed when the check began.
     fn is_compared(&self, row: &IndexRow) -> bool {
         // Column 0 is the tag's hash.
@@ -164,7 +167,13 @@ impl ExpectedRows {
     /// All rows of an event, including those that are not flushed yet.
     ///
     /// `indexes` says which optional indexes cover the event. `is_honoured` adds the row of a request to vanish.
-    fn rows(&self, indexes: &IndexStates, event: &Event, seq: i64, is_honoured: bool) -> Vec<IndexRow> {
+    fn expected_rows(
+        &self,
+        indexes: &IndexStates,
+        event: &Event,
+        seq: i64,
+        is_honoured: bool,
+    ) -> Vec<IndexRow> {
         let secret = self.shared.secret;
         let mut rows = rows::of(event, seq, secret, is_honoured);
         rows.extend(
@@ -177,7 +186,12 @@ impl ExpectedRows {
     }
 
     /// Reads the next events after the `seq` `after`, each with the rows that it should have.
-    fn events(&self, sql: &Connection, after: i64, check: Check) -> Result<Vec<Examined>, DatabaseError> {
+    fn examine_events(
+        &self,
+        sql: &Connection,
+        after: i64,
+        check: Check,
+    ) -> Result<Vec<Examined>, DatabaseError> {
         let vanishing = Vanishing::read(sql)?;
         let indexes = indexes::read(sql)?;
         let mut facts = FileFacts {
@@ -191,7 +205,7 @@ impl ExpectedRows {
         };
         let relay_urls = &self.shared.options.relay_urls;
 
-        let mut statement = sql.prepare_cached(NEXT)?;
+        let mut statement = sql.prepare_cached(NEXT_EVENTS)?;
         let mut found = statement.query([after])?;
         let mut events = Vec::new();
         let mut bytes = 0;
@@ -207,7 +221,8 @@ impl ExpectedRows {
 
             let mut examined = Examined::new(own, Bytes::copy_from_slice(json.unwrap_or_default()), check);
             if let Some(event) = &examined.event {
-                let mut rows = self.rows(&indexes, event, own.seq, vanish::honours(event, relay_urls));
+                let mut rows =
+                    self.expected_rows(&indexes, event, own.seq, vanish::honours(event, relay_urls));
                 rows.retain(|row| self.is_compared(row));
                 examined.rows = Some(rows);
 
@@ -224,8 +239,8 @@ impl ExpectedRows {
     }
 
     /// Returns the rows that an event lacks, or `None` if the event is gone or damaged.
-    fn incomplete(&self, sql: &Connection, seq: i64) -> Result<Option<Incomplete>, DatabaseError> {
-        let Some(event) = stored(sql, seq)? else {
+    fn find_missing(&self, sql: &Connection, seq: i64) -> Result<Option<Incomplete>, DatabaseError> {
+        let Some(event) = intact_event(sql, seq)? else {
             return Ok(None);
         };
 
@@ -233,7 +248,7 @@ impl ExpectedRows {
         let mut missing = Vec::new();
         // The relay's URL may have changed since a request to vanish arrived, so only one that names all relays
         // must have its row.
-        for row in self.rows(
+        for row in self.expected_rows(
             &indexes::read(sql)?,
             &event,
             seq,
@@ -251,14 +266,12 @@ impl ExpectedRows {
     }
 
     /// Returns those of `rows` that still exist and belong to no stored event. With `repair`, it deletes them.
-    fn stray(
+    fn find_stray(
         &self,
         sql: &Connection,
         mut rows: Vec<IndexRow>,
         repair: bool,
     ) -> Result<Vec<IndexRow>, DatabaseError> {
-        // The tag rows of a removed event rightly stay in their segments until a compaction. `removed` lists those
-        // events.
         let mut removed = Removed::new(sql, newest_offset(sql)?);
         let segments = Segments::read(sql, &self.segments)?;
 
@@ -272,40 +285,20 @@ impl ExpectedRows {
         rows.sort_unstable_by_key(|row| row.seq);
         for rows in rows.chunk_by(|a, b| a.seq == b.seq) {
             let seq = rows[0].seq;
-            let event = stored(sql, seq)?;
+            let event = intact_event(sql, seq)?;
 
             // Any request to vanish may have its row, because the relay may have had another URL when it arrived.
             let rows_under = |indexes| {
-                event
-                    .iter()
-                    .flat_map(move |event| self.rows(indexes, event, seq, event.kind() == kind::VANISH))
+                event.iter().flat_map(move |event| {
+                    self.expected_rows(indexes, event, seq, event.kind() == kind::VANISH)
+                })
             };
             let expected: Vec<IndexRow> = indexes.iter().flat_map(rows_under).collect();
 
             for row in rows.iter().filter(|row| !expected.contains(row)) {
-                // Confirm that the row still exists, because the event may have been removed or indexed again since.
-                let is_stray = match row.table {
-                    rows::BY_TAG => {
-                        !removed.has(seq)? && tags::find(&segments, row)? == Some(Row::of_index_row(row))
-                    }
-
-                    // A damaged request to delete or vanish keeps its rows after it was set aside, so that it still
-                    // blocks the events that it names.
-                    rows::DELETIONS | rows::VANISHES if damage::is_kept_request(sql, seq)? => false,
-                    _ => exists(&segments, row)?,
-                };
-                if is_stray {
+                if is_confirmed_stray(&segments, &mut removed, row)? {
                     stray.push(*row);
-
-                    // A tag row is identified by its tag, kind and sort key. A compaction keeps one row of each
-                    // identity, so it may have dropped the right row in favour of this stray one. The repair adds the
-                    // right row again.
-                    let identity = |row: &IndexRow| (row.table, Row::of_index_row(row).at_most());
-                    replacements.extend(
-                        expected
-                            .iter()
-                            .find(|right| right.table == rows::BY_TAG && identity(right) == identity(row)),
-                    );
+                    replacements.extend(displaced_by(row, &expected));
                 }
             }
         }
@@ -329,7 +322,7 @@ impl ExpectedRows {
             match row.table {
                 rows::BY_TAG => tag_rows.push(Row::of_index_row(row)),
                 EVENT_ROW => drop(
-                    sql.prepare_cached(SET_OWN)?
+                    sql.prepare_cached(SET_EVENT_ROW)?
                         .execute(params![row.seq, kind, expires])?,
                 ),
                 _ => rows::insert(sql, row)?,
@@ -356,8 +349,35 @@ impl ExpectedRows {
     }
 }
 
+/// Returns `true` if a row that no stored event needs still exists, and has no other reason to. Its event may have been
+/// removed or indexed again since the row was read.
+fn is_confirmed_stray(
+    segments: &Segments<'_>,
+    removed: &mut Removed<'_>,
+    row: &IndexRow,
+) -> Result<bool, DatabaseError> {
+    Ok(match row.table {
+        // The tag rows of a removed event rightly stay in their segments until a compaction.
+        rows::BY_TAG => !removed.has(row.seq)? && tags::find(segments, row)? == Some(Row::of_index_row(row)),
+        // A damaged request to delete or vanish keeps its rows after it was set aside, so that it still blocks the events
+        // that it names.
+        rows::DELETIONS | rows::VANISHES if damage::is_kept_request(segments.sql, row.seq)? => false,
+        _ => exists(segments, row)?,
+    })
+}
+
+/// Returns the expected row that a compaction may have dropped in favour of a stray one, because it keeps only one tag row
+/// with the same tag, kind and sort key.
+fn displaced_by(stray: &IndexRow, expected: &[IndexRow]) -> Option<IndexRow> {
+    let identity = |row: &IndexRow| (row.table, Row::of_index_row(row).at_most());
+    expected
+        .iter()
+        .find(|right| right.table == rows::BY_TAG && identity(right) == identity(stray))
+        .copied()
+}
+
 /// A stored event, unless its JSON is damaged.
-fn stored(sql: &Connection, seq: i64) -> Result<Option<Event>, DatabaseError> {
+fn intact_event(sql: &Connection, seq: i64) -> Result<Option<Event>, DatabaseError> {
     Ok(fetch(sql, seq)?.and_then(|json| Event::from_canonical(json).ok()))
 }
 
@@ -374,7 +394,7 @@ fn exists(segments: &Segments<'_>, row: &IndexRow) -> Result<bool, DatabaseError
         rows::BY_TAG => tags::exists(segments, row),
         EVENT_ROW => Ok(segments
             .sql
-            .prepare_cached(HAS_OWN)?
+            .prepare_cached(HAS_EVENT_ROW)?
             .query_row(params![row.seq, kind, expires], |row| row.get(0))?),
         _ => rows::exists(segments.sql, row),
     }

@@ -14,61 +14,15 @@ use std::{
 };
 
 use esker_db_sqlite::{Error as DatabaseError, Snapshot};
-use esker_events_api::{Cursor, Error, Filters, Progress, Query, audience::Reaches};
-use esker_nostr::Filter;
+use esker_events_api::{Cursor, Error, Progress, Query, audience::Reaches};
 
 use crate::{
-    SqliteStore, keys,
-    queries::{
-        StopReason, SuspendedMerge, counting::fast_count, execute, index_scan::Cost, scan_set::DIRECT_KINDS,
-        sinks::Sink,
-    },
+    SqliteStore,
+    queries::{StopReason, SuspendedMerge, execute, index_scan::Cost, short_query::is_short, sinks::Sink},
     store::error,
-    view::{Scope, View, newest_offset},
+    view::{Scope, View},
     writing::SharedState,
 };
-
-/// The most look-ups in the file with which a query begins on the thread of its caller.
-const MAX_SHORT_LOOKUPS: usize = 128;
-/// The number of heads that take as long to read as one look-up in the file.
-const HEADS_PER_LOOKUP: usize = 32;
-
-/// Estimates the index look-ups of a query, and returns whether they are few enough for its caller's thread. This
-/// assumes that the heads of authors are cached. If too many are not, a reader takes over.
-fn is_short(filters: &[Filter]) -> bool {
-    let lookups = filters.iter().map(|filter| {
-        let ids = filter.ids.iter().map(|ids| ids.len());
-        let authors = filter.authors.iter().map(|authors| authors.len());
-        let kinds = filter.kinds.as_ref().map_or(1, |kinds| kinds.len());
-        // The scans for one author or tag value. Up to `DIRECT_KINDS` kinds get a scan each. With more, one look-up
-        // lists the rows of all kinds.
-        let per_value = if kinds <= DIRECT_KINDS { kinds } else { 1 };
-        let tags = filter
-            .tags
-            .iter()
-            .chain(&filter.tags_all)
-            .map(|tag| tag.values.len());
-
-        // The number of combinations of ids and tag values, or `None` if the filter has neither.
-        let others = ids.chain(tags).reduce(usize::saturating_mul);
-        // The number of scans by author, or by kind if the filter names no authors.
-        let scans = authors.fold(per_value, usize::saturating_mul);
-
-        match (others, &filter.kinds) {
-            // Only authors and kinds: cached heads serve most scans, but each kind costs at least one look-up.
-            (None, Some(_)) => scans.div_ceil(HEADS_PER_LOOKUP).max(kinds),
-            // Replaceable and addressable kinds have no index rows for pairs of an author and a tag value. The authors
-            // and the values are then looked up separately, so their costs add up instead of multiplying.
-            (Some(others), Some(kinds)) if !kinds.iter().all(|kind| keys::has_pair_keys(*kind)) => {
-                scans.saturating_add(per_value.saturating_mul(others))
-            }
-            // Otherwise each combination costs one look-up.
-            _ => scans.saturating_mul(others.unwrap_or(1)),
-        }
-    });
-
-    lookups.fold(0, usize::saturating_add) <= MAX_SHORT_LOOKUPS
-}
 
 /// The thread that a part of a query runs on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,9 +54,8 @@ struct Execution<S> {
     cost: Cost,
     /// The time that this page's parts have taken.
     spent: Duration,
-    /// Why the last part ended. `Stale` means that the page must continue in a new snapshot, and `Full` that the sink
-    /// takes no more. A new page starts as `Stale`, because it too needs a snapshot.
-    ended: StopReason,
+    /// Why the last part ended. `None` before the first.
+    ended: Option<StopReason>,
 }
 
 impl<S: Sink> Execution<S> {
@@ -114,18 +67,18 @@ impl<S: Sink> Execution<S> {
         time: Duration,
     ) -> Result<Self, DatabaseError> {
         let began = Instant::now();
-        self.ended = match self.read(snapshot, thread, time) {
+        let ended = match self.scan_into_sink(snapshot, thread, time) {
             // `check` fails once the snapshot's deadline has passed. The error is then SQLite's interruption of the
             // short read, and a reader continues.
             Err(_) if thread == QueryThread::Caller && snapshot.check().is_err() => StopReason::Stale,
             ended => ended?,
         };
+        self.ended = Some(ended);
         self.spent += began.elapsed();
         Ok(self)
     }
 
-    /// Does the work of one part: scans the indexes, and passes the matches to the sink.
-    fn read(
+    fn scan_into_sink(
         &mut self,
         snapshot: &Snapshot<'_>,
         thread: QueryThread,
@@ -161,17 +114,16 @@ impl<S: Sink> Execution<S> {
         // The first part that makes progress or ends normally fixes `as_of`. Events that are stored later are not part
         // of the result.
         if self.progress.after.is_some() || ended.as_ref().is_ok_and(|ended| *ended != StopReason::Stale) {
-            self.progress.as_of.get_or_insert(view.last);
+            self.progress.as_of.get_or_insert(view.newest_offset);
         }
         ended
     }
 
-    /// Returns `true` if the page needs another part, on a reader.
-    fn continues(&self, page_time: Duration) -> bool {
+    fn needs_another_part(&self, page_time: Duration) -> bool {
         match self.ended {
-            StopReason::Complete | StopReason::Full => false,
-            StopReason::OutOfTime => self.spent < page_time,
-            StopReason::Stale => true,
+            Some(StopReason::Complete | StopReason::Full) => false,
+            Some(StopReason::OutOfTime) => self.spent < page_time,
+            None | Some(StopReason::Stale) => true,
         }
     }
 }
@@ -215,12 +167,12 @@ impl SqliteStore {
             Scope::Stored | Scope::Present => Duration::MAX,
         };
         let over_budget = || Error::over_budget(budget, &query.filters);
-        let left = budget.saturating_sub(query.spent);
-        if left.is_zero() {
+        let budget_left = budget.saturating_sub(query.spent);
+        if budget_left.is_zero() {
             return Err(over_budget());
         }
 
-        let page_time = page_time.map_or(left, |time| time.min(left));
+        let page_time = page_time.map_or(budget_left, |time| time.min(budget_left));
         let mut execution = Execution {
             shared: self.shared.clone(),
             scope,
@@ -230,7 +182,7 @@ impl SqliteStore {
             sink,
             cost: Cost::default(),
             spent: Duration::ZERO,
-            ended: StopReason::Stale,
+            ended: None,
         };
 
         // `query.spent` is the time of the earlier pages. A query that has proved slow goes straight to a reader.
@@ -242,20 +194,19 @@ impl SqliteStore {
             QueryThread::Reader
         };
 
-        while execution.continues(page_time) {
-            // The part stops by itself after `time`. `left` is the hard deadline, at which SQLite is interrupted.
-            let left = left.saturating_sub(execution.spent);
+        while execution.needs_another_part(page_time) {
+            // The part stops by itself after `time`. At `hard_limit`, SQLite is interrupted.
+            let hard_limit = budget_left.saturating_sub(execution.spent);
             let time = page_time.saturating_sub(execution.spent);
             let result = if thread == QueryThread::Caller {
                 let time = time.min(self.short_read);
                 let part = move |snapshot: &mut Snapshot<'_>| execution.execute_part(snapshot, thread, time);
-                // The hard deadline is twice `short_read`, because planning and starting the scans may take as long as
-                // reading the events.
-                let both = self.short_read.saturating_mul(2);
-                self.database.read_short(left.min(both), part).await
+                // Planning and starting the scans may take as long as reading the events.
+                let hard_limit = hard_limit.min(self.short_read.saturating_mul(2));
+                self.database.read_short(hard_limit, part).await
             } else {
                 let part = move |snapshot: &mut Snapshot<'_>| execution.execute_part(snapshot, thread, time);
-                self.database.read(left, part).await
+                self.database.read(hard_limit, part).await
             };
 
             execution = result.map_err(|failed| match failed {
@@ -270,7 +221,7 @@ impl SqliteStore {
             *self.last_cost.lock().unwrap_or_else(PoisonError::into_inner) = execution.cost;
         }
 
-        let is_complete = execution.ended == StopReason::Complete;
+        let is_complete = execution.ended == Some(StopReason::Complete);
         let spent = query.spent + execution.spent;
         if !is_complete && spent >= budget {
             return Err(over_budget());
@@ -289,37 +240,6 @@ impl SqliteStore {
             as_of,
         })
     }
-
-    /// A count that comes from an index alone, and the newest offset that it includes.
-    ///
-    /// Returns `None` if events must be read. `filter` is the only one of `filters`, which an error message quotes.
-    /// `with_rooms` counts the events that only a room's members may read too.
-    pub(crate) async fn fast_count(
-        &self,
-        filter: &Filter,
-        filters: &Filters,
-        with_rooms: bool,
-    ) -> Result<Option<(u64, i64)>, Error> {
-        let filter = filter.clone();
-        let expired_by = self
-            .shared
-            .options
-            .hide_expired
-            .then(|| self.shared.options.clock.now());
-        let budget = self.shared.options.query_budget;
-
-        let counted = self
-            .database
-            .read(budget, move |snapshot: &mut Snapshot<'_>| {
-                let sql = snapshot.connection();
-                Ok(fast_count(sql, &filter, with_rooms, expired_by)?.zip(Some(newest_offset(sql)?)))
-            })
-            .await;
-        match counted {
-            Err(DatabaseError::OverBudget(_)) => Err(Error::over_budget(budget, filters)),
-            other => other.map_err(error),
-        }
-    }
 }
 
 #[cfg(test)]
@@ -327,7 +247,7 @@ mod tests {
     use std::sync::Arc;
 
     use esker_events_api::{EventStore as _, Options};
-    use esker_nostr::Keys;
+    use esker_nostr::{Filter, Keys};
 
     use super::*;
     use crate::{Settings, queries::Take, tag_index::shards::restamp};
@@ -358,7 +278,7 @@ mod tests {
                 sink: (Vec::new(), collect),
                 cost: Cost::default(),
                 spent: Duration::ZERO,
-                ended: StopReason::Stale,
+                ended: None,
             };
             let begin = move |snapshot: &mut Snapshot<'_>| {
                 execution.execute_part(snapshot, QueryThread::Caller, Duration::ZERO)
@@ -366,7 +286,7 @@ mod tests {
             let execution = store.database.read(Duration::MAX, begin).await.unwrap();
             assert_eq!(
                 (execution.ended, execution.cost.statements),
-                (StopReason::OutOfTime, 1)
+                (Some(StopReason::OutOfTime), 1)
             );
             match change {
                 "event" => drop(store.insert(note(0)).await),

@@ -15,7 +15,8 @@ use esker_db_sqlite::{Error, rusqlite::Connection};
 use crate::{
     keys::Key,
     queries::{
-        index_scan::{Cost, Range, pick_keys},
+        index_pages::pick_keys,
+        index_scan::{Cost, Range},
         scan_set::{DIRECT_KINDS, FEW_KINDS, ScanSet},
     },
     view::View,

@@ -1,20 +1,14 @@
-//! Index scans, which read newest first, a page of keys at a time.
+//! [`IndexScan`] reads one [`Path`] of an index within a [`Range`], newest first, and yields an [`IndexEntry`] for each row.
 //!
-//! Each page is read by a statement that runs to its end. One prepared statement therefore serves any number
-//! of scans, and no scan holds a cursor while its keys are used.
-//!
-//! The indexes by time and by kind are SQL tables, and the other one is the [tag index](tag_index). Newer events have
-//! higher [`Key`]s, so scans go down. A page's *floor* is the key below which the next page begins.
+//! It buffers a page of keys at a time, from the cache or from the file (`index_pages.rs`). Newer events have higher
+//! [`Key`]s, so scans go down. A page's *floor* is the key below which the next page begins.
 
-use esker_db_sqlite::{
-    Error,
-    rusqlite::{self, Connection, Row, params_from_iter},
-};
-
+use esker_db_sqlite::Error;
 use esker_events_api::audience::{Half, created_at};
 
 use crate::{
     keys::Key,
+    queries::index_pages::read_keys,
     tag_index::{
         self,
         heads::{KeyPage, LONG_HEAD},
@@ -105,23 +99,6 @@ impl Path {
     }
 }
 
-/// Reads a page of the index by time. In this and the next two statements, `?1` to `?3` are `Range::below`, `?4` is
-/// `Range::since`, `?5` is the size of the page, and `?6` is the kind.
-pub(crate) const BY_TIME: &str = "
-    SELECT time, id_order, seq FROM esker_events_by_time
-    WHERE (time, id_order, seq) < (?1, ?2, ?3) AND time >= ?4
-    ORDER BY time DESC, id_order DESC, seq DESC LIMIT ?5";
-
-pub(crate) const BY_KIND: &str = "
-    SELECT time, id_order, seq FROM esker_events_by_kind
-    WHERE kind = ?6 AND (time, id_order, seq) < (?1, ?2, ?3) AND time >= ?4
-    ORDER BY time DESC, id_order DESC, seq DESC LIMIT ?5";
-
-pub(crate) const BY_KIND_WITH_AUTHOR: &str = "
-    SELECT time, id_order, seq, author FROM esker_events_by_kind
-    WHERE kind = ?6 AND (time, id_order, seq) < (?1, ?2, ?3) AND time >= ?4
-    ORDER BY time DESC, id_order DESC, seq DESC LIMIT ?5";
-
 /// The bounds of a scan.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Range {
@@ -179,100 +156,9 @@ pub struct Cost {
     pub events: u64,
 }
 
-/// Passes up to `limit` rows of a path within a range to `each`, newest first. `limit` is not 0.
-pub(crate) fn read_keys(
-    view: &View<'_>,
-    path: Path,
-    range: Range,
-    limit: usize,
-    cost: &mut Cost,
-    mut each: impl FnMut(Key, Mark, &IdRest),
-) -> Result<(), Error> {
-    let plain = |row: &Row<'_>| key_of_row(row).map(|key| each(key, UNMARKED, &NO_REST));
-    match path {
-        Path::Time => read(view.sql, BY_TIME, &[], range, limit, cost, plain),
-        Path::Kind(kind) => read(view.sql, BY_KIND, &[kind.into()], range, limit, cost, plain),
-        Path::Tag { tag, kind } => {
-            // Start just below the exclusive bound, and take rows until `cost.rows` has grown by `limit`.
-            let bound = tag_index::Row::highest(tag, kind, range.below);
-            let end = cost.rows + limit as u64;
-            let mut rows = view.segments()?.cursor(bound, tag, range.since)?;
-            rows.seek(bound.below());
-            cost.statements += 1;
-
-            rows.take_down_to((tag, kind), range.floor(), |row| {
-                each(row.key, row.mark, &row.id_rest);
-                cost.rows += 1;
-                cost.rows < end
-            })
-        }
-    }
-}
-
-/// Reads up to `limit` rows of the index by kind, and adds to `keys` those whose author is in `authors`, a sorted list
-/// of tags. Returns the key below which to continue, or `None` at the end of the range.
-pub(crate) fn pick_keys(
-    sql: &Connection,
-    kind: u16,
-    authors: &[i64],
-    range: Range,
-    limit: usize,
-    keys: &mut Vec<Key>,
-    cost: &mut Cost,
-) -> Result<Option<Key>, Error> {
-    let mut rows = 0;
-    let mut last = None;
-    let each = |row: &Row<'_>| {
-        if authors.binary_search(&row.get(3)?).is_ok() {
-            keys.push(key_of_row(row)?);
-        }
-        rows += 1;
-        if rows == limit {
-            last = Some(key_of_row(row)?);
-        }
-        Ok(())
-    };
-
-    read(sql, BY_KIND_WITH_AUTHOR, &[kind.into()], range, limit, cost, each)?;
-    Ok(last)
-}
-
-/// Executes one of the scans' statements to its end; `leading` are the values of its leading columns.
-fn read(
-    sql: &Connection,
-    statement: &str,
-    leading: &[i64],
-    range: Range,
-    limit: usize,
-    cost: &mut Cost,
-    mut each: impl FnMut(&Row<'_>) -> Result<(), rusqlite::Error>,
-) -> Result<(), Error> {
-    let Key { time, id_order, seq } = range.below;
-    let limit = i64::try_from(limit).unwrap_or(i64::MAX);
-    let bounds = [time, id_order, seq, range.since, limit];
-
-    let mut statement = sql.prepare_cached(statement)?;
-    let mut rows = statement.query(params_from_iter(bounds.iter().chain(leading)))?;
-    cost.statements += 1;
-
-    while let Some(row) = rows.next()? {
-        cost.rows += 1;
-        each(row)?;
-    }
-    Ok(())
-}
-
-fn key_of_row(row: &Row<'_>) -> Result<Key, rusqlite::Error> {
-    Ok(Key {
-        time: row.get(0)?,
-        id_order: row.get(1)?,
-        seq: row.get(2)?,
-    })
-}
-
 /// A scan of one access path. Its pages start small and grow, because most scans end early.
 ///
-/// A scan of the tag index begins with the rows that earlier scans have cached (`heads.rs`), and extends them
+/// A scan of the tag index begins with the path's *head*, the rows that earlier scans have cached, and extends it
 /// if it reads further.
 #[derive(Debug)]
 pub(crate) struct IndexScan {
@@ -282,10 +168,10 @@ pub(crate) struct IndexScan {
     /// The number of rows read from the file so far.
     rows_read: usize,
     buffered: KeyPage,
-    /// The index of the next key in that page.
-    next: usize,
+    /// The index of the next key in `buffered`.
+    position: usize,
     /// The `id_rest` of each buffered key, if the caller needs whole ids. Heads lack it, so such a scan uses none.
-    ids: Option<Vec<IdRest>>,
+    id_rests: Option<Vec<IdRest>>,
 }
 
 /// The most rows of any page.
@@ -306,8 +192,8 @@ impl IndexScan {
                 keys: Vec::new(),
                 floor: range.below,
             },
-            next: 0,
-            ids: needs_ids.then(Vec::new),
+            position: 0,
+            id_rests: needs_ids.then(Vec::new),
         }
     }
 
@@ -315,16 +201,16 @@ impl IndexScan {
     pub(crate) fn next(&mut self, view: &View<'_>, cost: &mut Cost) -> Result<Option<IndexEntry>, Error> {
         loop {
             // Read on while the page is used up and the range continues below it.
-            while self.next == self.buffered.keys.len() && self.buffered.floor > self.range.floor() {
+            while self.position == self.buffered.keys.len() && self.buffered.floor > self.range.floor() {
                 self.read_page(view, cost)?;
             }
 
             // A page from a head may reach below `since`. The first key that does ends the scan.
-            let key = self.buffered.keys.get(self.next).copied();
-            self.next += 1;
+            let key = self.buffered.keys.get(self.position).copied();
+            self.position += 1;
             match key.filter(|(key, _)| key.time >= self.range.since) {
                 Some((key, _)) if view.is_known_as_removed(key)? => {}
-                key => return Ok(key.map(|_| self.entry(self.next - 1))),
+                key => return Ok(key.map(|_| self.entry(self.position - 1))),
             }
         }
     }
@@ -332,33 +218,34 @@ impl IndexScan {
     /// Peeks at the buffered entries, beginning with the one that was returned last.
     ///
     /// It stops before an entry that has the same time and `id_order` as its successor, because only the whole ids
-    /// can order those two. It also leaves out the last buffered entry in the range, so `pass` always finds an entry.
-    pub(crate) fn ahead(&self) -> impl Iterator<Item = IndexEntry> {
-        let pairs = self.buffered.keys[self.next - 1..].windows(2);
+    /// can order those two. It also leaves out the last buffered entry in the range, so that
+    /// `skip_buffered` always finds an entry.
+    pub(crate) fn peek_buffered(&self) -> impl Iterator<Item = IndexEntry> {
+        let pairs = self.buffered.keys[self.position - 1..].windows(2);
         let pairs = pairs
             .take_while(|pair| pair[1].0.time >= self.range.since && !pair[0].0.same_sort_key(pair[1].0));
-        pairs.zip(self.next - 1..).map(|(_, index)| self.entry(index))
+        pairs.zip(self.position - 1..).map(|(_, index)| self.entry(index))
     }
 
     /// The buffered keys, from the one returned last.
     pub(crate) fn upcoming(&self) -> &[(Key, Mark)] {
         self.buffered
             .keys
-            .get(self.next.saturating_sub(1)..)
+            .get(self.position.saturating_sub(1)..)
             .unwrap_or_default()
     }
 
-    /// Consumes the first `rows` entries of [`ahead`](Self::ahead), and returns the entry after them. For 0, that is
+    /// Consumes the first `rows` entries of [`peek_buffered`](Self::peek_buffered), and returns the entry after them. For 0, that is
     /// the entry that was returned last.
-    pub(crate) fn pass(&mut self, rows: usize) -> IndexEntry {
-        self.next += rows;
-        self.entry(self.next - 1)
+    pub(crate) fn skip_buffered(&mut self, rows: usize) -> IndexEntry {
+        self.position += rows;
+        self.entry(self.position - 1)
     }
 
     /// Builds the entry at this index of the buffered page.
     fn entry(&self, index: usize) -> IndexEntry {
         IndexEntry {
-            id_rest: self.ids.as_ref().map_or(NO_REST, |ids| ids[index]),
+            id_rest: self.id_rests.as_ref().map_or(NO_REST, |ids| ids[index]),
             ..self.path.entry(self.buffered.keys[index])
         }
     }
@@ -366,16 +253,17 @@ impl IndexScan {
     /// Replaces the buffered page with the next one, from the cached head if possible and otherwise from the file.
     fn read_page(&mut self, view: &View<'_>, cost: &mut Cost) -> Result<(), Error> {
         let below = self.buffered.floor;
-        // The values that identify this scan's head in the cache, or `None` if the scan cannot use one.
-        let head = match self.path {
-            Path::Tag { tag, kind } if self.ids.is_none() => Some((view.shards()?, (tag, kind))),
+        let cache_key = match self.path {
+            Path::Tag { tag, kind } if self.id_rests.is_none() => Some((view.shards()?, (tag, kind))),
             _ => None,
         };
-        self.next = 0;
+        self.position = 0;
 
         // Pages from the cache grow fourfold too, but leave the size of a read from the file as it is.
         let wanted = self.next_page_rows.max(4 * self.buffered.keys.len());
-        if let Some(known) = head.and_then(|(shards, path)| view.heads().page(shards, path, below, wanted)) {
+        if let Some(known) =
+            cache_key.and_then(|(shards, path)| view.heads().page(shards, path, below, wanted))
+        {
             self.buffered = known;
             return Ok(());
         }
@@ -383,7 +271,7 @@ impl IndexScan {
         let rest = Range { below, ..self.range };
         let keys = &mut self.buffered.keys;
         keys.clear();
-        self.ids.iter_mut().for_each(Vec::clear);
+        self.id_rests.iter_mut().for_each(Vec::clear);
         read_keys(
             view,
             self.path,
@@ -392,7 +280,7 @@ impl IndexScan {
             cost,
             |key, mark, id_rest| {
                 keys.push((key, mark));
-                self.ids.iter_mut().for_each(|ids| ids.push(*id_rest));
+                self.id_rests.iter_mut().for_each(|ids| ids.push(*id_rest));
             },
         )?;
 
@@ -400,16 +288,21 @@ impl IndexScan {
         let end_of_full_page = keys.get(self.next_page_rows - 1).map(|(key, _)| *key);
         self.buffered.floor = end_of_full_page.unwrap_or(rest.floor());
 
-        // Append the page to the cached head if it continues that head. Then quadruple the page size, up to a limit.
-        let is_head =
-            head.is_some_and(|(shards, path)| view.heads().extend(shards, path, below, &self.buffered));
+        // Append the page to the cached head if it continues that head.
+        let has_extended_head =
+            cache_key.is_some_and(|(shards, path)| view.heads().extend(shards, path, below, &self.buffered));
+        self.grow_page(has_extended_head);
+        Ok(())
+    }
+
+    /// Quadruples the size of the next page after a read from the file, up to a limit.
+    fn grow_page(&mut self, has_extended_head: bool) {
         self.rows_read = self.rows_read.saturating_add(self.buffered.keys.len());
         let largest = match self.path {
             Path::Time | Path::Kind(_) => (self.rows_read / 8).clamp(TABLE_PAGE, LARGEST_PAGE),
-            Path::Tag { .. } if is_head => LONG_HEAD,
+            Path::Tag { .. } if has_extended_head => LONG_HEAD,
             Path::Tag { .. } => LARGEST_PAGE,
         };
         self.next_page_rows = (self.next_page_rows * 4).min(largest);
-        Ok(())
     }
 }

@@ -74,7 +74,7 @@ impl MemtableScan {
             below: range.below,
             least: self.page,
         };
-        if !view.gather(&self.tags, self.kinds.as_deref(), &mut newest)? {
+        if !view.gather_from_memtable(&self.tags, self.kinds.as_deref(), &mut newest)? {
             return Ok(Err(Stale));
         }
 

@@ -5,9 +5,9 @@ use esker_db_sqlite::rusqlite::Connection;
 use crate::{
     queries::{
         counting::{COUNT_KIND, COUNT_TIME},
-        index_scan::{BY_KIND, BY_KIND_WITH_AUTHOR, BY_TIME},
+        index_pages::{BY_KIND, BY_KIND_WITH_AUTHOR, BY_TIME},
         lookup::ADDRESSES,
-        plan::KINDS_BELOW_EPHEMERAL,
+        plan::tags::KINDS_BELOW_EPHEMERAL,
         sinks::ID_REST,
     },
     sums::OF_KIND,

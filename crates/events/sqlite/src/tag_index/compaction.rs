@@ -1,6 +1,7 @@
 //! Adds segments to a shard and merges them, so that a shard has few (STORE-K09).
 //!
-//! The SQL calls a shard `slice`. A [part](mod@part) is the piece of a segment that one write adds.
+//! A [part](mod@part) is the piece of a segment that one write adds. `catalog.rs` has the table of segments, in which a
+//! shard is called `slice`.
 //!
 //! A *merge* (`Compaction`) combines several input segments into one output segment, and drops the rows of removed
 //! events. It proceeds in *steps*, each of which writes one part. Its progress is stored, so a large merge can span
@@ -14,13 +15,13 @@
 //! - For a large merge, a reader thread computes a step in a snapshot (`prepare`), and a short write stores it
 //!   (`apply`).
 
+mod catalog;
+
 use std::mem::take;
 
-use esker_db_sqlite::{
-    Error,
-    rusqlite::{self, Connection, OptionalExtension as _, params},
-};
+use esker_db_sqlite::{Error, rusqlite::Connection};
 
+use self::catalog::{Segment, SegmentState};
 use crate::{
     tag_index::{
         Row,
@@ -45,26 +46,27 @@ const LARGE_MERGE_ROWS: usize = PART_ROWS / 4;
 /// The work of deleting a block, in rows.
 const BLOCK_DELETION_COST: usize = 25;
 
-/// A row of `esker_tag_runs`.
-struct Segment {
-    number: i64,
-    state: SegmentState,
-    /// The number of rows written so far.
+/// How much merging one call may do.
+#[derive(Clone, Copy)]
+struct MergeLimits {
+    /// About this many rows are read.
     rows: usize,
-    /// The segment into which this one is being merged.
-    output: Option<i64>,
-    /// For the output of an unfinished merge, the first input row that was not read yet.
-    rest: Option<[u8; Row::BYTES]>,
+    /// A merge with more rows than this is left to a reader thread.
+    largest_merge: usize,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum SegmentState {
-    /// The output of an unfinished merge, which readers ignore.
-    Building,
-    /// Readers use the segment, even while it is the input of a merge.
-    Live,
-    /// The segment was replaced, and its blocks wait for deletion.
-    Obsolete,
+impl MergeLimits {
+    const OF_TASK: Self = Self {
+        rows: PART_ROWS,
+        largest_merge: LARGE_MERGE_ROWS,
+    };
+
+    fn of_flush(added_rows: usize) -> Self {
+        Self {
+            rows: EFFORT * added_rows,
+            largest_merge: usize::MAX,
+        }
+    }
 }
 
 /// Background work on the segments, beyond the merges that flushes do.
@@ -91,7 +93,7 @@ pub(crate) struct Compactor<'c> {
     removed: Removed<'c>,
     /// The newest offset in the store's log of events and removals. A new segment records it as `clean_to`: the segment
     /// has no rows of events that were removed by then.
-    newest: i64,
+    newest_offset: i64,
     /// The time in unix seconds, which a new segment records as `began`.
     now: i64,
     /// The work so far, in rows.
@@ -104,12 +106,12 @@ pub(crate) struct Compactor<'c> {
 
 impl<'c> Compactor<'c> {
     pub(crate) fn new(sql: &'c Connection, cache: &'c SegmentCache, now: i64) -> Result<Self, Error> {
-        let newest = newest_offset(sql)?;
+        let newest_offset = newest_offset(sql)?;
         Ok(Self {
             sql,
             cache,
-            removed: Removed::new(sql, newest),
-            newest,
+            removed: Removed::new(sql, newest_offset),
+            newest_offset,
             now,
             spent: 0,
             needs_reader: false,
@@ -134,16 +136,16 @@ impl<'c> Compactor<'c> {
             return Ok(());
         }
 
-        let segment = self.create(shard)?;
+        let segment = self.create_segment(shard)?;
         for rows in live.chunks(PART_ROWS) {
             let mut packed = PartBuilder::default();
             let are_last = true;
             packed.add(rows, are_last);
-            self.append(segment, packed)?;
+            self.append_part(segment, packed)?;
         }
         self.publish(shard, segment, live.len())?;
 
-        self.merge_due(shard, CompactionStrategy::Lazy, EFFORT * live.len(), usize::MAX)
+        self.merge_due(shard, CompactionStrategy::Lazy, MergeLimits::of_flush(live.len()))
     }
 
     /// Adds rows of any shards, in any order.
@@ -158,7 +160,7 @@ impl<'c> Compactor<'c> {
     /// Repairs a shard by rewriting its segments from the rows that are still readable. It leaves out the rows in
     /// `without`, which must be in ascending order.
     pub(crate) fn rewrite(&mut self, shard: usize, without: &[Row]) -> Result<(), Error> {
-        let segments = self.list(shard)?;
+        let segments = self.segments_of(shard)?;
         let mut parts = Vec::new();
         for segment in &segments {
             parts.extend(
@@ -201,24 +203,24 @@ impl<'c> Compactor<'c> {
     }
 
     /// Reads the next step of a task's merge, if one has begun. It changes nothing.
-    /// `known` carries the bitmap of removed events from one step to the next.
+    /// `cached_bits` carries the bitmap of removed events from one step to the next.
     pub(super) fn prepare(
         &self,
         task: MaintenanceTask,
-        known: &mut CachedBits,
+        cached_bits: &mut CachedBits,
     ) -> Result<Option<CompactionStep>, Error> {
         let (MaintenanceTask::Compaction { shard, .. } | MaintenanceTask::Purge { shard }) = task else {
             return Ok(None);
         };
-        let Some(merge) = self.newest_merge(shard, &self.list(shard)?)? else {
+        let Some(merge) = self.newest_merge(shard, &self.segments_of(shard)?)? else {
             return Ok(None);
         };
 
         // The identity tells this merge from any other, so that the bitmap of another merge is not reused.
         let identity = merge.identity();
-        let mut removed = Removed::resume(self.sql, self.newest, take(known), &identity);
+        let mut removed = Removed::resume(self.sql, self.newest_offset, take(cached_bits), &identity);
         let step = merge.step(self.sql, self.cache, &mut removed, PART_ROWS)?;
-        *known = removed.into_known(identity);
+        *cached_bits = removed.into_known(identity);
         Ok(Some(step))
     }
 
@@ -226,8 +228,8 @@ impl<'c> Compactor<'c> {
     /// replaced that merge meanwhile.
     pub(super) fn apply(&mut self, step: CompactionStep) -> Result<(), Error> {
         let shard = step.merge.shard;
-        match self.newest_merge(shard, &self.list(shard)?)? {
-            Some(merge) if merge.is_level_with(&step.merge) => self.write(step),
+        match self.newest_merge(shard, &self.segments_of(shard)?)? {
+            Some(merge) if merge.is_level_with(&step.merge) => self.write_step(step),
             _ => Ok(()),
         }
     }
@@ -236,53 +238,51 @@ impl<'c> Compactor<'c> {
     pub(super) fn perform(&mut self, task: MaintenanceTask) -> Result<(), Error> {
         match task {
             MaintenanceTask::Compaction { shard, policy } => {
-                self.merge_due(shard, policy, PART_ROWS, LARGE_MERGE_ROWS)
+                self.merge_due(shard, policy, MergeLimits::OF_TASK)
             }
             MaintenanceTask::Purge { shard } => {
-                let mut segments = self.list(shard)?;
+                let mut segments = self.segments_of(shard)?;
                 segments.retain(|segment| segment.state != SegmentState::Obsolete);
                 // If a merge is under way, it is finished first.
                 if segments.iter().all(|segment| segment.state == SegmentState::Live) {
-                    self.begin(shard, &segments)?;
+                    self.begin_merge(shard, &segments)?;
                 }
-                self.merge_due(shard, CompactionStrategy::Eager, PART_ROWS, LARGE_MERGE_ROWS)
+                self.merge_due(shard, CompactionStrategy::Eager, MergeLimits::OF_TASK)
             }
             MaintenanceTask::Delete { segment } => {
                 // This deletes the segment's last part. All its blocks but one count as work.
-                self.spent +=
-                    self.delete_blocks(segment, usize::MAX)?.saturating_sub(1) * BLOCK_DELETION_COST;
+                let blocks = self.delete_blocks(segment, usize::MAX)?;
+                self.spent += blocks.saturating_sub(1) * BLOCK_DELETION_COST;
                 Ok(())
             }
         }
     }
 
-    /// Merges about `budget` rows, but stops at a merge of more than `largest` rows.
-    ///
-    /// It begins each merge that is due, and then advances the newest. So a small merge overtakes a large one that is
+    /// Begins each merge that is due, and then advances the newest. So a small merge overtakes a large one that is
     /// under way, which keeps the segments few.
     fn merge_due(
         &mut self,
         shard: usize,
         policy: CompactionStrategy,
-        mut budget: usize,
-        largest: usize,
+        limits: MergeLimits,
     ) -> Result<(), Error> {
+        let mut budget = limits.rows;
         while budget > 0 {
-            let segments = self.list(shard)?;
+            let segments = self.segments_of(shard)?;
             let is_free =
                 |segment: &&Segment| segment.state == SegmentState::Live && segment.output.is_none();
             let free: Vec<&Segment> = segments.iter().filter(is_free).collect();
             // The policy says how many of the smallest segments should be merged.
             let due = &free[..policy.due(shard, free.iter().map(|segment| segment.rows))];
             if due.len() >= self.least_inputs {
-                self.begin(shard, due.iter().copied())?;
+                self.begin_merge(shard, due.iter().copied())?;
                 continue;
             }
 
             let Some(merge) = self.newest_merge(shard, &segments)? else {
                 break;
             };
-            if merge.total > largest {
+            if merge.total > limits.largest_merge {
                 self.needs_reader = true;
                 break;
             }
@@ -295,7 +295,7 @@ impl<'c> Compactor<'c> {
                 .min(PART_ROWS);
             let step = merge.step(self.sql, self.cache, &mut self.removed, most)?;
             budget = budget.saturating_sub(step.read);
-            self.write(step)?;
+            self.write_step(step)?;
         }
         Ok(())
     }
@@ -319,117 +319,20 @@ impl<'c> Compactor<'c> {
         }))
     }
 
-    /// The segments of a shard, the smallest first.
-    fn list(&self, shard: usize) -> Result<Vec<Segment>, Error> {
-        let segment = |row: &rusqlite::Row<'_>| {
-            let state = match row.get_ref(1)?.as_str()? {
-                "building" => SegmentState::Building,
-                "live" => SegmentState::Live,
-                _ => SegmentState::Obsolete,
-            };
-            Ok(Segment {
-                number: row.get(0)?,
-                state,
-                rows: row.get(2)?,
-                output: row.get(3)?,
-                rest: row.get(4)?,
-            })
-        };
-
-        let mut statement = self
-            .sql
-            .prepare_cached("SELECT run, state, rows, output, rest FROM esker_tag_runs WHERE slice = ?1")?;
-        let mut segments: Vec<Segment> = statement.query_map([shard], segment)?.collect::<Result<_, _>>()?;
-        segments.sort_unstable_by_key(|segment| (segment.rows, segment.number));
-        Ok(segments)
-    }
-
-    /// Creates an empty segment in the state `Building`, and returns its number. The column `newest` is the latest time
-    /// of any row in the segment, so it starts at the minimum.
-    fn create(&self, shard: usize) -> Result<i64, Error> {
-        self.sql
-            .prepare_cached("INSERT INTO esker_tag_runs (slice, state, rows, began, clean_to, newest) VALUES (?1, 'building', 0, ?2, ?3, ?4)")?
-            .execute(params![shard, self.now, self.newest, i64::MIN])?;
-        Ok(self.sql.last_insert_rowid())
-    }
-
-    /// Begins a merge by creating its output segment, and assigning the inputs to it.
-    fn begin<'r>(&self, shard: usize, inputs: impl IntoIterator<Item = &'r Segment>) -> Result<(), Error> {
-        let output = self.create(shard)?;
-        let mut statement = self
-            .sql
-            .prepare_cached("UPDATE esker_tag_runs SET output = ?2 WHERE run = ?1")?;
-        for input in inputs {
-            statement.execute([input.number, output])?;
-        }
-        Ok(())
-    }
-
     /// Writes the next part of a merge.
-    fn write(&mut self, step: CompactionStep) -> Result<(), Error> {
+    fn write_step(&mut self, step: CompactionStep) -> Result<(), Error> {
         let merge = &step.merge;
         let rows = step.merge.written + step.packed.rows;
         self.spent += step.read;
-        self.append(merge.output, step.packed)?;
+        self.append_part(merge.output, step.packed)?;
 
         if let Some(rest) = step.rest {
-            self.sql
-                .prepare_cached("UPDATE esker_tag_runs SET rows = ?2, rest = ?3 WHERE run = ?1")?
-                .execute(params![merge.output, rows, rest.bytes()])?;
-            return Ok(());
+            return self.save_progress(merge.output, rows, rest);
         }
 
         for part in merge.inputs.iter().flat_map(|segment| &**segment) {
             self.cache.forget(part);
         }
         self.publish(merge.shard, merge.output, rows)
-    }
-
-    /// Lets readers use a segment in place of its inputs.
-    ///
-    /// An empty segment becomes obsolete at once. `restamp` gives the shard a new random version, which invalidates the
-    /// caches of all processes.
-    fn publish(&self, shard: usize, segment: i64, rows: usize) -> Result<(), Error> {
-        self.sql
-            .prepare_cached("UPDATE esker_tag_runs SET state = 'obsolete', output = NULL WHERE slice = ?1 AND output = ?2")?
-            .execute(params![shard, segment])?;
-        self.sql
-            .prepare_cached("UPDATE esker_tag_runs SET state = iif(?2 > 0, 'live', 'obsolete'), rows = ?2, rest = NULL WHERE run = ?1")?
-            .execute(params![segment, rows])?;
-        shards::restamp(self.sql, shard)
-    }
-
-    /// Adds a part to the end of a segment, after deleting up to as many obsolete blocks. SQLite writes the page of a
-    /// deleted block too, so reusing it in the same transaction saves a write. The newest blocks are deleted first,
-    /// because the WAL may have their pages already.
-    fn append(&self, segment: i64, packed: PartBuilder) -> Result<(), Error> {
-        // `slice >= 0` skips the segments that `rewrite` has moved aside. The unary plus keeps SQLite from using the
-        // index by slice, through which it would read all segments.
-        let mut newest_obsolete = self.sql.prepare_cached(
-            "SELECT run FROM esker_tag_runs WHERE state = 'obsolete' AND +slice >= 0 ORDER BY run DESC LIMIT 1",
-        )?;
-        let mut needed = packed.blocks.len();
-        while needed > 0
-            && let Some(obsolete) = newest_obsolete.query_row([], |row| row.get(0)).optional()?
-        {
-            needed -= self.delete_blocks(obsolete, needed)?;
-        }
-
-        packed.append(self.sql, segment)
-    }
-
-    /// Deletes up to `most` blocks from the last part of an obsolete segment, and the segment once it is empty.
-    /// Returns the number of deleted blocks.
-    fn delete_blocks(&self, segment: i64, most: usize) -> Result<usize, Error> {
-        let mut deleted = 0;
-        if let Some(part) = part::list(self.sql, segment)?.last() {
-            self.cache.forget(part);
-            deleted = part::delete(self.sql, part, most)?;
-        }
-
-        self.sql
-            .prepare_cached("DELETE FROM esker_tag_runs WHERE run = ?1 AND NOT EXISTS (SELECT 1 FROM esker_tag_parts WHERE run = ?1)")?
-            .execute([segment])?;
-        Ok(deleted)
     }
 }

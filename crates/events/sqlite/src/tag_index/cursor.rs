@@ -1,14 +1,13 @@
 //! Reads several segments of the tag index as one sequence in descending order: a k-way merge.
 //!
 //! A segment has its rows in descending order of tag, kind and [`Key`], so within a *group* (one tag and kind) the
-//! newest row comes first. A binary search of the [fences](FencePointer) in a part's [directory](BlockIndex) finds the
-//! first block that reaches down to a row: among blocks with the fences 80, 50 and 20, a search for 60 begins in the
-//! second.
+//! newest row comes first.
 //!
 //! The cursor's position is its `ceiling`. Returning a row or seeking only lowers the ceiling, and the next read
-//! advances the sources that are above it.
-
-use std::sync::Arc;
+//! advances the sources that are above it. Two things keep reads cheap:
+//!
+//! - A query starts an older segment only when its rows could be next (see [`StartSources`]).
+//! - While one block supplies the next rows, they are decoded without a merge step for each.
 
 use esker_db_sqlite::{Error, rusqlite::Connection};
 
@@ -16,7 +15,7 @@ use crate::{
     keys::Key,
     tag_index::{
         Row, block, damaged,
-        part::{self, BlockIndex, FencePointer},
+        segment_cursor::SegmentCursor,
         segments::{Parts, SegmentCache},
         unpacked::UnpackedCursor,
     },
@@ -45,17 +44,13 @@ enum RowSource {
     Unpacked(UnpackedCursor),
 }
 
-/// The read position in one segment.
-struct SegmentCursor {
-    /// An upper bound of the times of the segment's rows.
-    newest: i64,
-    parts: Parts,
-    /// The first block that may be read next, as the index of a part and of a block within it.
-    next: (usize, usize),
-    /// The current part's position in `parts`, and its block index.
-    directory: Option<(usize, Arc<BlockIndex>)>,
-    /// The current block, with its fence pointer.
-    block: Option<(FencePointer, block::BlockDecoder)>,
+/// When a read starts the sources that were not read yet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StartSources {
+    All,
+    /// They stay unread while the highest current row is in the ceiling's group, and newer than all of their rows. A
+    /// query for the newest events then skips old segments.
+    WhenNeeded,
 }
 
 impl<'c> MergeIterator<'c> {
@@ -71,23 +66,8 @@ impl<'c> MergeIterator<'c> {
     ) -> Result<Self, Error> {
         let mut sources = Vec::new();
         for (newest, parts) in segments {
-            // The rows of a tag begin in this part, if there are any.
-            let number =
-                parts.partition_point(|part| part.last > FencePointer::of(&Row::first_of(first.tag)));
-            let Some(part) = parts.get(number) else { continue };
-
-            let directory = cache.directory(sql, part)?;
-            // The Bloom filter can rule out a segment only if a single tag is wanted.
-            if first.tag != last_tag || directory.may_have(last_tag) {
-                let segment = SegmentCursor {
-                    newest,
-                    parts: Arc::clone(parts),
-                    next: (number, 0),
-                    directory: Some((number, directory)),
-                    block: None,
-                };
-                sources.push(RowSource::Segment(segment));
-            }
+            let segment = SegmentCursor::open(sql, cache, parts, newest, last_tag..=first.tag)?;
+            sources.extend(segment.map(RowSource::Segment));
         }
 
         // Sources are started from the end, so the latest segment goes there. The old table follows, as its times have
@@ -112,14 +92,14 @@ impl<'c> MergeIterator<'c> {
 
     /// Returns the next row, or `None` at the end.
     pub(crate) fn next(&mut self) -> Result<Option<Row>, Error> {
-        self.next_row(false)
+        self.next_row(StartSources::All)
     }
 
     /// An upper bound of the keys in the unread sources.
     fn unread_bound(&self) -> Option<Key> {
         Some(match self.sources[..self.unread].last()? {
             RowSource::Segment(segment) => Key {
-                time: segment.newest,
+                time: segment.newest_time,
                 ..Key::TOP
             },
             RowSource::Unpacked(_) => Key::TOP,
@@ -127,11 +107,7 @@ impl<'c> MergeIterator<'c> {
     }
 
     /// Returns the highest row that is not above the ceiling, and moves the ceiling below it.
-    ///
-    /// Without `is_lazy`, it first starts all unread sources. With it, they stay unread while the highest current row
-    /// is in the ceiling's group and newer than all of their rows. A query for the newest events then skips old
-    /// segments.
-    fn next_row(&mut self, is_lazy: bool) -> Result<Option<Row>, Error> {
+    fn next_row(&mut self, start: StartSources) -> Result<Option<Row>, Error> {
         let Some(ceiling) = self.ceiling.filter(|ceiling| ceiling.tag >= self.last_tag) else {
             return Ok(None);
         };
@@ -144,7 +120,7 @@ impl<'c> MergeIterator<'c> {
         // Starts the unread sources, the one with the newest rows first.
         while let Some(bound) = self.unread_bound() {
             let is_newer = |(row, _): &(Row, usize)| row.group() == ceiling.group() && row.key > bound;
-            if is_lazy && self.current_rows.last().is_some_and(is_newer) {
+            if start == StartSources::WhenNeeded && self.current_rows.last().is_some_and(is_newer) {
                 break;
             }
             self.unread -= 1;
@@ -237,7 +213,7 @@ impl<'c> MergeIterator<'c> {
         let mut wants_more = true;
         while wants_more
             && let Some(row) = self
-                .next_row(true)?
+                .next_row(StartSources::WhenNeeded)?
                 .filter(|row| row.group() == group && row.key >= floor)
             && take(&row)
         {
@@ -257,65 +233,5 @@ impl<'c> MergeIterator<'c> {
             self.ceiling = last.unwrap_or(row).below();
         }
         Ok(())
-    }
-}
-
-impl SegmentCursor {
-    /// The next row that is not above `ceiling`.
-    fn next(&mut self, sql: &Connection, cache: &SegmentCache, ceiling: &Row) -> Result<Option<Row>, Error> {
-        let wanted = FencePointer::of(ceiling);
-        loop {
-            // The current block is of use only if it reaches down to `ceiling`.
-            if let Some((_, block)) = self.block.as_mut().filter(|(fence, _)| *fence <= wanted)
-                && let Some(row) = block.next(ceiling).map_err(|_| damaged())?
-            {
-                return Ok(Some(row));
-            }
-            if !self.read_block(sql, cache, wanted)? {
-                return Ok(None);
-            }
-        }
-    }
-
-    /// Loads the next block whose fence is not above `wanted`. Returns `false` if there is none.
-    fn read_block(
-        &mut self,
-        sql: &Connection,
-        cache: &SegmentCache,
-        wanted: FencePointer,
-    ) -> Result<bool, Error> {
-        // Skips the parts that lie entirely above `wanted`. `max` keeps the position from moving backwards.
-        self.next = self
-            .next
-            .max((self.parts.partition_point(|part| part.last > wanted), 0));
-        let (number, min_block) = self.next;
-        let Some(part) = self.parts.get(number) else {
-            return Ok(false);
-        };
-
-        let directory = match self.directory.take() {
-            Some((loaded, directory)) if loaded == number => directory,
-            _ => cache.directory(sql, part)?,
-        };
-
-        // Skips blocks in the same way. `part.blocks` is the range of numbers under which the blocks are stored.
-        let block_number = directory
-            .fences
-            .partition_point(|fence| *fence > wanted)
-            .max(min_block);
-        let (fence, block) = directory
-            .fences
-            .get(block_number)
-            .zip(part.blocks.clone().nth(block_number))
-            .ok_or_else(damaged)?;
-        self.block = Some((*fence, part::read_block(sql, block)?.ok_or_else(damaged)?));
-
-        self.next = if block_number + 1 < directory.fences.len() {
-            (number, block_number + 1)
-        } else {
-            (number + 1, 0)
-        };
-        self.directory = Some((number, directory));
-        Ok(true)
     }
 }

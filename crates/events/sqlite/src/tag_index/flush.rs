@@ -47,7 +47,7 @@ impl SharedState {
 
         // Readers need these rows in the memtable until the new segments are committed.
         let memtable = Arc::clone(&self.memtable);
-        savepoint.after_commit(move || memtable.flushed(flushed));
+        savepoint.after_commit(move || memtable.drop_flushed(flushed));
         Ok(())
     }
 

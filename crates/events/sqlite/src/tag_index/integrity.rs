@@ -75,7 +75,7 @@ fn sound_rows(sql: &Connection, part: &Part) -> Result<Option<Vec<Row>>, Error> 
     }
 
     let fences_match = *fences == *directory.fences && fences.last() == Some(&part.last);
-    Ok(Some(rows).filter(|rows| fences_match && rows.iter().all(|row| directory.may_have(row.tag))))
+    Ok(Some(rows).filter(|rows| fences_match && rows.iter().all(|row| directory.filter.may_have(row.tag))))
 }
 
 /// Returns `true` if a part names a segment that does not exist. A new segment could get that number, and so inherit

@@ -17,15 +17,15 @@ use esker_nostr::EventId;
 use crate::{
     columns::blob,
     keys,
-    tag_index::{Row, block, damaged},
+    tag_index::{
+        Row, block,
+        bloom::{self, BloomFilter},
+        damaged,
+    },
 };
 
 /// The most rows of a part.
 pub(super) const PART_ROWS: usize = 65_536;
-/// The bits of a Bloom filter for each tag. With `PROBES`, one absent tag in 50 passes.
-const FILTER_BITS_PER_TAG: usize = 10;
-/// The number of bits that a tag sets, all in one word.
-const PROBES: u32 = 5;
 
 /// The leading fields of a block's last, and so lowest, row. Consecutive blocks may have equal fences.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -100,14 +100,11 @@ impl Part {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct BlockIndex {
     pub(super) fences: Box<[FencePointer]>,
-    /// Empty if there is no filter.
-    filter: Box<[u64]>,
-    /// The number of the filter's words in the file. It is more than in memory if the filter was folded.
-    stored_words: usize,
+    pub(super) filter: BloomFilter,
 }
 
 impl BlockIndex {
-    /// Reads a part's directory. Leaving out the filter saves memory, and `may_have` then passes every tag.
+    /// Reads a part's directory. Leaving out the filter saves memory, and every tag then passes it.
     pub(super) fn read(sql: &Connection, part: &Part, with_filter: bool) -> Result<Self, Error> {
         let mut statement = sql.prepare_cached(
             "SELECT fences, iif(?2, filter, x''), length(last) FROM esker_tag_parts WHERE first_block = ?1",
@@ -117,45 +114,16 @@ impl BlockIndex {
 
         // The length of the column `last` is the width of this part's fences.
         let fences = blob(row, 0)?.chunks_exact(FencePointer::NARROW.max(row.get(2)?));
-        let (words, _) = blob(row, 1)?.as_chunks();
         Ok(Self {
             fences: fences.filter_map(FencePointer::from_bytes).collect(),
-            filter: words.iter().copied().map(u64::from_be_bytes).collect(),
-            stored_words: words.len(),
+            filter: BloomFilter::decode(blob(row, 1)?),
         })
-    }
-
-    /// Halves the memory of a filter that was just read, by joining neighbouring words. One absent tag in eight then
-    /// passes.
-    pub(super) fn fold(&mut self) {
-        let pairs = self.filter.chunks(2);
-        self.filter = pairs.map(|pair| pair[0] | pair[pair.len() - 1]).collect();
-    }
-
-    /// Returns `false` only if the part has no row of the tag.
-    pub(super) fn may_have(&self, tag: i64) -> bool {
-        let (word, bits) = probe(tag, self.stored_words);
-        let is_folded = self.filter.len() < self.stored_words;
-        let word = if is_folded { word / 2 } else { word };
-        self.filter.get(word).is_none_or(|word| word & bits == bits)
     }
 
     /// The approximate size in memory, with 128 bytes for overhead.
     pub(super) fn bytes(&self) -> u64 {
-        (128 + size_of_val(&*self.fences) + size_of_val(&*self.filter)) as u64
+        (128 + size_of_val(&*self.fences) + self.filter.bytes()) as u64
     }
-}
-
-/// The word of a filter that a tag belongs to, and its bits there.
-fn probe(tag: i64, words: usize) -> (usize, u64) {
-    // The tags of a shard share their first bits, so the bits must be mixed. The factor is 2^64 over the golden ratio.
-    let mixed = tag.cast_unsigned().wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    // The high bits of `mixed` choose the word, and each group of six low bits chooses a bit in it.
-    let word = usize::try_from((u128::from(mixed) * words as u128) >> 64).expect("it is below `words`");
-    (
-        word,
-        (0..PROBES).fold(0, |bits, probe| bits | 1 << (mixed >> (6 * probe) & 63)),
-    )
 }
 
 /// The parts of a segment, in the order of their rows.
@@ -259,21 +227,18 @@ impl PartBuilder {
             "INSERT INTO esker_tag_parts (first_block, blocks, run, stamp, last, fences, filter) \
              VALUES (?1, ?2, ?3, random(), ?4, ?5, ?6)",
         )?
-        .execute(params![first, blocks.len(), segment, last, fences, filter(&tags)])?;
+        .execute(params![
+            first,
+            blocks.len(),
+            segment,
+            last,
+            fences,
+            bloom::encode(&tags)
+        ])?;
         sql.prepare_cached("UPDATE esker_tag_runs SET newest = max(newest, ?2) WHERE run = ?1")?
             .execute(params![segment, newest])?;
         Ok(())
     }
-}
-
-/// Builds the stored form of a Bloom filter.
-fn filter(tags: &[i64]) -> Vec<u8> {
-    let mut words = vec![0_u64; (tags.len() * FILTER_BITS_PER_TAG).div_ceil(64)];
-    for &tag in tags {
-        let (word, bits) = probe(tag, words.len());
-        words[word] |= bits;
-    }
-    words.into_iter().flat_map(u64::to_be_bytes).collect()
 }
 
 /// Deletes up to `most` blocks of a part, and the part itself once it is empty. Returns the number of deleted
@@ -301,14 +266,6 @@ pub(super) fn delete(sql: &Connection, part: &Part, most: usize) -> Result<usize
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn rel_03_the_bits_of_a_filter_are_fixed() {
-        assert_eq!(
-            probe(1, 100),
-            (61, 1 << 21 | 1 << 48 | 1 << 39 | 1 << 18 | 1 << 63)
-        );
-    }
 
     #[test]
     fn store_k09_rows_that_come_in_chunks_fill_the_same_blocks() {
@@ -339,29 +296,5 @@ mod tests {
             (chunked.rows, chunked.tags.len(), chunked.newest),
             (5_000, 8, Some(555))
         );
-    }
-
-    #[test]
-    fn a_filter_passes_its_tags_and_few_others() {
-        let mut random = esker_testing::random::Random::new(1);
-        let mut tags =
-            |count| -> Vec<i64> { (0..count).map(|_| (random.bits() >> 7).cast_signed()).collect() };
-        let own = tags(5_010);
-        let others = tags(10_000);
-        let bytes = filter(&own);
-        let words = bytes.as_chunks().0.iter().copied().map(u64::from_be_bytes);
-        let mut directory = BlockIndex {
-            fences: Box::default(),
-            stored_words: words.len(),
-            filter: words.collect(),
-        };
-        assert!(own.iter().all(|tag| directory.may_have(*tag)));
-        let passed = others.iter().filter(|tag| directory.may_have(**tag)).count();
-        assert!(passed < 300, "{passed}");
-        directory.fold();
-        assert_eq!((directory.stored_words, directory.filter.len()), (783, 392));
-        assert!(own.iter().all(|tag| directory.may_have(*tag)));
-        let passed = others.iter().filter(|tag| directory.may_have(**tag)).count();
-        assert!(passed < 1_500, "{passed}");
     }
 }

@@ -125,7 +125,7 @@ impl SegmentCache {
         let size = FilterSize::choose(part, self.directories.weight(), self.directories.capacity());
         let mut directory = BlockIndex::read(sql, part, size != FilterSize::None)?;
         if size == FilterSize::Half {
-            directory.fold();
+            directory.filter.fold();
         }
 
         let directory = Arc::new(directory);

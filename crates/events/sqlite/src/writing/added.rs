@@ -36,7 +36,7 @@ impl Added {
         let added = savepoint.shared::<Self>();
         if !added.is_begun.get() {
             let sql = savepoint.connection();
-            memtable.derive(sql, newest_offset(sql)?)?;
+            memtable.catch_up(sql, newest_offset(sql)?)?;
             added.is_begun.set(true);
         }
 

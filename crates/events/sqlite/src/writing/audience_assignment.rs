@@ -30,7 +30,7 @@ impl SharedState {
     ///
     /// It also moves the stored children that get a room from these events, and the stored events that `lacking` names
     /// as still needing their audience. The changes and counts of those moves are added to `move_results`.
-    pub(super) fn assign(
+    pub(super) fn assign_audiences(
         &self,
         facts: &FileFacts<'_>,
         (events, lacking): (&[Arc<Event>], &PendingMoves),

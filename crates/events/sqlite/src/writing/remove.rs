@@ -1,14 +1,71 @@
-//! Removes an event from every table, in the writer's transaction.
+//! Removes events from every table, in the writer's transaction.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use esker_db_sqlite::{
-    Error,
+    Error, Savepoint,
     rusqlite::{self, Connection, params},
 };
 use esker_events_api::{Change, Reason, Removal, audience};
-use esker_nostr::{Event, EventFields, kind};
+use esker_nostr::{Canonical, Event, EventFields, kind};
 
-use crate::{damage, keys::Secret, log::add_removal, rows, tag_index::removed, writing::tally::Tally};
+use crate::{
+    damage,
+    keys::Secret,
+    log::add_removal,
+    rows,
+    tag_index::removed,
+    vanishing::Vanishing,
+    view::newest_offset,
+    writing::{SharedState, added::Added, tally::Tally},
+};
+
+impl SharedState {
+    /// Removes up to [`SLICE`](super::SLICE) events. Returns how many of them had not already vanished, and the changes.
+    pub(crate) fn remove_slice(
+        &self,
+        savepoint: &mut Savepoint<'_>,
+        seqs: &[i64],
+        reason: Reason,
+    ) -> Result<(u64, Vec<Change>), Error> {
+        // This call makes the memtable catch up with the committed events, which must happen before the write changes
+        // anything. Its result is not needed.
+        Added::of(savepoint, &self.memtable)?;
+        let sql = savepoint.connection();
+        let before = newest_offset(sql)?;
+        let now = self.options.clock.now();
+        let vanishing = Vanishing::read(sql)?;
+
+        let mut stored = 0;
+        let mut tally = Tally::default();
+        let mut changes = Vec::with_capacity(seqs.len());
+        for &seq in seqs {
+            let Some(json) = fetch(sql, seq)? else { continue };
+            let has_vanished = vanishing.hides(sql, seq, Canonical::new(&json))?;
+            stored += u64::from(!has_vanished);
+            let reason = if has_vanished { Reason::Vanished } else { reason };
+
+            let event = parse_stored(json)?;
+            remove(
+                sql,
+                self.secret,
+                seq,
+                &event,
+                (reason, now),
+                &mut tally,
+                &mut changes,
+            )?;
+        }
+
+        tally.write(sql)?;
+        let memtable = Arc::clone(&self.memtable);
+        let newest = newest_offset(sql)?;
+        // Removals use up offsets, so the memtable must advance although it gets no rows.
+        savepoint.after_commit(move || memtable.add_committed(before, newest, &[]));
+        Ok((stored, changes))
+    }
+}
 
 /// Removes the stored event at the offset `seq`, and records that in the change log. It adds the removal to
 /// `changes`, for the observers, and to `tally`, for the statistics.
