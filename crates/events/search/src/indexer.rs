@@ -2,10 +2,13 @@
 //!
 //! - The folder is normally on disk, but keeps this name if it is in memory. Its commits are slow, so the task
 //!   [`Indexer::keep_folder`] makes them in the background, and lags behind the store.
-//! - When somebody searches, the task [`Indexer::keep_newest`] indexes the changes that the folder lacks in memory.
+//! - When somebody searches, the task [`Indexer::keep_newest`] indexes the changes that the folder lacks in memory
+//!   (`newest.rs`).
 //!
 //! A [`Snapshot`] combines both parts for a search. Several processes may share the folder, and only the one that holds
 //! its write lock has a [`Writer`].
+
+mod newest;
 
 use std::{
     convert::Infallible,
@@ -34,17 +37,11 @@ const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before retrying after a failure, or asking again for the right to write the folder.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The time between two checks of the folder, while a search waits for the folder to catch up.
-const CATCH_UP_POLL: Duration = Duration::from_millis(20);
-
 /// The time after which an idle index in `Client` mode looks for the commits of other processes.
 const IDLE_POLL: Duration = Duration::from_secs(30);
 
 /// The number of changes after which a long catch-up commits.
 const COMMIT_AFTER: usize = 200_000;
-
-/// The most changes that are read into memory for a search. Beyond that, searches wait for the folder.
-const NEWEST_MAX: i64 = 50_000;
 
 /// The memory budget of the folder's writer, in bytes.
 const FOLDER_MEMORY: usize = 30_000_000;
@@ -100,14 +97,6 @@ pub(crate) struct Indexer {
     pub(crate) wake_newest: Notify,
     /// The latest snapshot, on which searches wait. `None` before the first, and after the folder was reopened.
     pub(crate) snapshot: watch::Sender<Option<Arc<Snapshot>>>,
-}
-
-/// The newest events, in memory.
-struct NewestEvents {
-    /// The position that the folder had reached. This index has the changes after it.
-    after: LogPosition,
-    index: EventIndex,
-    writer: Writer,
 }
 
 impl Indexer {
@@ -182,7 +171,7 @@ impl Indexer {
 
             let retry = async {
                 if self.mode == IndexerMode::Client {
-                    self.idle().await;
+                    self.wait_for_client_work().await;
                 }
                 sleep(RETRY_DELAY).await;
             };
@@ -197,8 +186,7 @@ impl Indexer {
         }
     }
 
-    /// Waits until an index in `Client` mode may have work.
-    async fn idle(&self) {
+    async fn wait_for_client_work(&self) {
         let _ = timeout(IDLE_POLL, self.wake_folder.notified()).await;
     }
 
@@ -239,7 +227,9 @@ impl Indexer {
                     () = tail.wait() => {}
                     () = self.wake_folder.notified() => {}
                 },
-                IndexerMode::Client if writer.at() == before => self.while_open(self.idle()).await?,
+                IndexerMode::Client if writer.at() == before => {
+                    self.while_open(self.wait_for_client_work()).await?
+                }
                 // The log has advanced, and another process may still be writing, so read again after the pause.
                 IndexerMode::Client => {}
             }
@@ -250,98 +240,6 @@ impl Indexer {
                 return Err(Error::Engine("the search index was replaced externally".into()));
             }
         }
-    }
-
-    /// Reads the newest events when they are wanted, until the store is closed.
-    pub(crate) async fn keep_newest(self: Arc<Self>) {
-        let mut newest = None;
-        while self.while_open(self.wake_newest.notified()).await.is_ok() {
-            match self.read_newest(newest.take()).await {
-                Ok((kept, snapshot)) => {
-                    newest = Some(kept);
-                    self.snapshot.send_replace(Some(Arc::new(snapshot)));
-                }
-                Err(Error::Closed) => return,
-                Err(error) => {
-                    tracing::warn!(%error, "the search index could not be read; retrying");
-                    // The folder's files may be lost, and must then be rebuilt.
-                    self.wake_folder.notify_one();
-                    sleep(RETRY_DELAY).await;
-                    self.wake_newest.notify_one();
-                }
-            }
-        }
-    }
-
-    /// Waits until the folder is near the end of the log, and indexes the remaining changes in memory.
-    ///
-    /// `newest` is the in-memory index that the last call has returned. It is continued if the folder has not
-    /// advanced since.
-    async fn read_newest(&self, mut newest: Option<NewestEvents>) -> Result<(NewestEvents, Snapshot), Error> {
-        let mut has_waited = false;
-        loop {
-            let folder = self.folder();
-            let (searcher, state) = blocking(move || folder.last_commit()).await?;
-            let end = self.store.log().end().await?;
-
-            let is_near = |at: &LogPosition| {
-                at.epoch() == end.epoch() && (0..=NEWEST_MAX).contains(&(end.offset() - at.offset()))
-            };
-            if let Some(at) = state.map(|state| state.at).filter(is_near) {
-                let kept = newest.take().filter(|newest| newest.after == at);
-                let mut in_memory_part = match kept {
-                    Some(newest) => newest,
-                    None => NewestEvents::after(at)?,
-                };
-
-                // False if the log cannot continue at the folder's position, so that the folder must be rebuilt first.
-                let is_complete = loop {
-                    let (writer, step) = in_memory_part.writer.read(&mut tail(&*self.store)).await?;
-                    in_memory_part.writer = writer;
-                    match step {
-                        LogRead::More => {}
-                        LogRead::End => break true,
-                        LogRead::StartAgain => break false,
-                    }
-                };
-
-                if is_complete {
-                    if end.offset() > at.offset() {
-                        self.wake_folder.notify_one();
-                    }
-                    in_memory_part.writer = in_memory_part.writer.commit().await?;
-                    let index = in_memory_part.index.clone();
-                    let (in_memory, _) = blocking(move || index.last_commit()).await?;
-                    let snapshot = Snapshot {
-                        at: in_memory_part.writer.at().unwrap_or(at),
-                        searchers: [searcher, in_memory],
-                    };
-                    return Ok((in_memory_part, snapshot));
-                }
-            }
-
-            // The folder is too far behind, or must be rebuilt.
-            if !std::mem::replace(&mut has_waited, true) {
-                tracing::info!("searches wait until the search index is complete");
-            }
-            self.wake_folder.notify_one();
-            sleep(CATCH_UP_POLL).await;
-        }
-    }
-}
-
-impl NewestEvents {
-    /// Creates an empty index for the changes after `at`.
-    fn after(at: LogPosition) -> Result<Self, Error> {
-        let index = EventIndex::in_memory()?;
-        let writer = index
-            .writer(NEWEST_MEMORY)?
-            .expect("nobody else knows this index");
-        Ok(Self {
-            after: at,
-            index,
-            writer: writer.beginning_at(at),
-        })
     }
 }
 

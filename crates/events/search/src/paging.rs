@@ -3,13 +3,13 @@
 //! Each filter with a search is one sorted source of events, and all other filters together are another. The
 //! result merges the sources: by relevance if every filter searches, and otherwise by time.
 //!
-//! The index only proposes candidates. Each is read from the store with the filter's other conditions, so a
-//! stale index never returns a removed event.
-//!
-//! Between pages, the cursor keeps each source's position but no events.
+//! A source reads some *hits* ahead. At the end of a page, it rewinds over those that were not returned, so the cursor
+//! keeps each source's position but no events. `index_source.rs` has the source for a search.
+
+mod index_source;
 
 use std::{
-    collections::{HashMap, HashSet, VecDeque},
+    collections::{HashSet, VecDeque},
     iter::zip,
     sync::Arc,
     time::Instant,
@@ -17,27 +17,15 @@ use std::{
 
 use bytes::Bytes;
 use esker_events_api::{
-    Cursor, Error, EventStore, Filters, Page, PageLimits, Pager, Query,
+    Cursor, Error, EventStore, Filters, Page, PageLimits, Query,
     admission::position,
     audience::Reach,
     search::{Expression, searches},
 };
 use esker_nostr::{Canonical, EventId, Filter};
 
-use crate::{
-    blocking, failed,
-    indexer::Snapshot,
-    query::IndexQuery,
-    ranking::{Rank, best_matches},
-    schema::Fields,
-};
-
-/// The number of candidates that the first fetch takes from the index. It doubles with each fetch.
-const FIRST_FETCH_SIZE: usize = 512;
-const MAX_FETCH_SIZE: usize = 1 << 16;
-
-/// The most candidates that are read from the store at once.
-const READ_AT_ONCE: usize = 512;
+use self::index_source::IndexSource;
+use crate::{indexer::Snapshot, query::IndexQuery, ranking::Rank, schema::Fields};
 
 /// The progress of a query, which its cursor keeps.
 #[derive(Clone)]
@@ -47,6 +35,7 @@ pub(crate) struct SearchCursor {
     sources: Vec<HitSource>,
     /// The ids returned so far. They are kept only if an event can occur twice with different ranks.
     returned: Option<HashSet<EventId>>,
+    /// A rank is the place of a hit in the result, and the lowest comes first.
     last_returned: Option<Rank>,
 }
 
@@ -70,24 +59,8 @@ enum HitOrigin {
 struct StoreSource {
     /// The query for the next events, or `None` at the end.
     next: Option<Query>,
-    /// The query that gave the last events. `put_back` repeats it if some of them were not returned.
+    /// The query that gave the last events. `rewind` repeats it if some of them were not returned.
     last: Option<Query>,
-}
-
-/// The progress of one filter with a search.
-#[derive(Clone)]
-struct IndexSource {
-    query: Arc<IndexQuery>,
-    /// The filter without its search and limit, which the store checks.
-    filter: Filter,
-    /// The number of events that the original filter's `limit` still allows.
-    remaining: u64,
-    /// The candidates of the last fetch from the index, in order.
-    candidates: Arc<[Rank]>,
-    /// The index in `candidates` of the first one that was not read from the store.
-    next_candidate: usize,
-    /// `None` if the index has no more candidates.
-    next_fetch_size: Option<usize>,
 }
 
 /// A stored event that matches.
@@ -133,18 +106,8 @@ impl SearchCursor {
                 .collect();
             has_both_halves |= halves.len() > 1;
 
-            sources.push(HitSource::new(HitOrigin::Index(IndexSource {
-                query: Arc::new(IndexQuery::new(fields, &search, &halves, by_relevance)),
-                filter: Filter {
-                    search: None,
-                    limit: None,
-                    ..filter.clone()
-                },
-                remaining: filter.limit.unwrap_or(u64::MAX),
-                candidates: Arc::default(),
-                next_candidate: 0,
-                next_fetch_size: Some(FIRST_FETCH_SIZE),
-            })));
+            let query = IndexQuery::new(fields, &search, &halves, by_relevance);
+            sources.push(HitSource::new(HitOrigin::Index(IndexSource::new(query, filter))));
         }
 
         let plain: Filters = filters
@@ -180,7 +143,7 @@ impl SearchCursor {
         let limits = query.limits;
         // All sources together hold about one page.
         let source_count = self.sources.len().max(1);
-        let of_source = PageLimits {
+        let source_limits = PageLimits {
             events: (limits.events / source_count).max(1),
             bytes: (limits.bytes / source_count).max(1),
             ..limits
@@ -201,7 +164,7 @@ impl SearchCursor {
                     }
                     *has_read = true;
                     source
-                        .refill(store, &self.snapshot, self.last_returned, of_source, as_of)
+                        .refill(store, &self.snapshot, self.last_returned, source_limits, as_of)
                         .await?;
                 }
             }
@@ -214,7 +177,7 @@ impl SearchCursor {
             }
 
             let found = self.sources[first].ready.pop_front().expect("it is the first");
-            if self.is_new(&found) {
+            if self.mark_returned(&found) {
                 bytes += found.json.len();
                 events.push(found.json);
                 offsets.push(found.offset);
@@ -222,7 +185,7 @@ impl SearchCursor {
         };
 
         for source in &mut self.sources {
-            source.put_back(self.last_returned);
+            source.rewind(self.last_returned);
         }
         let next = has_more.then(|| Query {
             cursor: Some(Cursor::new(self)),
@@ -247,12 +210,12 @@ impl SearchCursor {
             .map(|(_, index)| index)
     }
 
-    /// Records a hit, and returns `false` if its event was returned before.
-    fn is_new(&mut self, found: &Hit) -> bool {
+    /// Returns `false` if the hit's event was returned before.
+    fn mark_returned(&mut self, found: &Hit) -> bool {
         // Copies of an event with the same rank follow each other. `returned` catches those with different ranks.
-        let is_last = self.last_returned.replace(found.rank) == Some(found.rank);
+        let repeats_last = self.last_returned.replace(found.rank) == Some(found.rank);
         let returned = self.returned.as_mut();
-        !is_last && returned.is_none_or(|returned| returned.insert(found.rank.position.id))
+        !repeats_last && returned.is_none_or(|returned| returned.insert(found.rank.position.id))
     }
 }
 
@@ -307,125 +270,20 @@ impl HitSource {
                     .extend(found.filter(|found| Some(found.rank) > last_returned));
             }
             HitOrigin::Index(searched) => {
-                if searched.next_candidate == searched.candidates.len() {
-                    searched.fetch_candidates(snapshot).await?;
-                }
-                self.ready.extend(searched.read_hits(store, limits, as_of).await?);
+                let hits = searched.read_hits(store, snapshot, limits, as_of).await?;
+                self.ready.extend(hits);
             }
         }
         Ok(())
     }
 
     /// Rewinds over the unreturned events. The next page reads them again, as they may be removed by then.
-    fn put_back(&mut self, last_returned: Option<Rank>) {
-        let left = std::mem::take(&mut self.ready).len();
+    fn rewind(&mut self, last_returned: Option<Rank>) {
+        let unreturned = std::mem::take(&mut self.ready).len();
         match &mut self.origin {
-            _ if left == 0 => {}
+            _ if unreturned == 0 => {}
             HitOrigin::Store(plain) => plain.next = plain.last.take(),
-            HitOrigin::Index(searched) => {
-                // Resume after the last returned event, and give the unreturned events back to the filter's limit.
-                searched.next_candidate = searched
-                    .candidates
-                    .partition_point(|rank| Some(*rank) <= last_returned);
-                searched.remaining += left as u64;
-            }
+            HitOrigin::Index(searched) => searched.rewind(last_returned, unreturned),
         }
-    }
-}
-
-impl IndexSource {
-    fn has_ended(&self) -> bool {
-        self.remaining == 0 || self.next_candidate == self.candidates.len() && self.next_fetch_size.is_none()
-    }
-
-    /// Asks the index for the next candidates.
-    async fn fetch_candidates(&mut self, snapshot: &Arc<Snapshot>) -> Result<(), Error> {
-        let Some(count) = self.next_fetch_size else {
-            return Ok(());
-        };
-        // Fetch a few spare candidates, because some may be gone from the store.
-        let needed = usize::try_from(self.remaining)
-            .unwrap_or(usize::MAX)
-            .saturating_add(8);
-        let count = count.min(needed);
-
-        let snapshot = Arc::clone(snapshot);
-        let query = Arc::clone(&self.query);
-        let after = self.candidates.last().copied();
-        let found = blocking(move || best_matches(&snapshot.searchers, &query, after, count).map_err(failed));
-        let mut found = found.await?;
-
-        // The index returns fewer than `count` candidates only at the end of its matches.
-        self.next_fetch_size = (found.len() == count).then(|| (count * 2).min(MAX_FETCH_SIZE));
-        // An event that was removed and stored again may be indexed both on disk and in memory.
-        found.dedup();
-        self.candidates = found.into();
-        self.next_candidate = 0;
-        Ok(())
-    }
-
-    /// Reads the next candidates from the store, and returns those that match.
-    async fn read_hits(
-        &mut self,
-        store: &dyn EventStore,
-        limits: PageLimits,
-        as_of: i64,
-    ) -> Result<Vec<Hit>, Error> {
-        let mut count = limits.events.min(READ_AT_ONCE);
-        let (candidates, mut stored) = loop {
-            let rest = &self.candidates[self.next_candidate..];
-            let candidates = &rest[..rest.len().min(count)];
-            match self.look_up(store, candidates, limits, as_of).await? {
-                Some(stored) => break (candidates.to_vec(), stored),
-                // These events exceed a page's bytes, so try half as many.
-                None => count = candidates.len().div_ceil(2),
-            }
-        };
-        self.next_candidate += candidates.len();
-
-        let found = candidates.into_iter().filter_map(|rank| {
-            let (offset, json) = stored.remove(&rank.position.id)?;
-            Some(Hit { rank, offset, json })
-        });
-        let found: Vec<_> = found
-            .take(usize::try_from(self.remaining).unwrap_or(usize::MAX))
-            .collect();
-        self.remaining -= found.len() as u64;
-        Ok(found)
-    }
-
-    /// Reads the candidates that are still stored and match the filter, and returns the offset and JSON of each.
-    /// Returns `None` if several together exceed a page's bytes.
-    async fn look_up(
-        &self,
-        store: &dyn EventStore,
-        candidates: &[Rank],
-        limits: PageLimits,
-        as_of: i64,
-    ) -> Result<Option<HashMap<EventId, (i64, Bytes)>>, Error> {
-        // The candidates replace the filter's `ids`, so that condition is checked first.
-        let is_named = |id: &EventId| self.filter.ids.as_ref().is_none_or(|ids| ids.contains(id));
-        let ids = candidates.iter().map(|rank| rank.position.id).filter(is_named);
-        let filter = Filter {
-            ids: Some(ids.collect()),
-            ..self.filter.clone()
-        };
-
-        let mut stored = HashMap::new();
-        let mut bytes = 0;
-        let mut pager = Pager::new(Query {
-            as_of: Some(as_of),
-            ..Query::new([filter]).with_limits(limits)
-        });
-        while let Some(page) = pager.page(store).await? {
-            for (offset, json) in zip(page.offsets, page.events) {
-                bytes += json.len();
-                stored.insert(position(&Canonical::new(&json)).id, (offset, json));
-            }
-            if pager.has_more() && bytes >= limits.bytes && candidates.len() > 1 {
-                return Ok(None);
-            }
-        }
-        Ok(Some(stored))
     }
 }

@@ -4,6 +4,9 @@
 //! prefix matches very many words. To bound the memory, their posting lists are read one after the other, and
 //! word positions are loaded for one slice of documents at a time.
 //!
+//! Tantivy turns a [`PatternQuery`] into a [`PatternWeight`] for a search, and that into a [`PatternScorer`] for each
+//! segment, which iterates over the counts.
+//!
 //! `^` anchors a phrase at the start of the text, and `NEAR` matches phrases within a distance of each other.
 
 use std::{io, iter::zip, ops::Range};
@@ -33,8 +36,8 @@ pub(crate) struct PatternQuery {
 }
 
 impl PatternQuery {
-    /// `mark` is prepended to each word. The events of rooms (NIP-29 groups) are indexed with
-    /// [`OF_ROOM`](crate::schema::OF_ROOM) before each word, and public events with nothing.
+    /// The events of rooms (NIP-29 groups) are indexed with
+    /// [`OF_ROOM`](crate::schema::OF_ROOM) before each word, and public events with nothing. `mark` is that prefix.
     pub(crate) fn new(pattern: &Pattern, field: Field, mark: &str) -> Self {
         let mut words: Vec<_> = pattern.words().collect();
         words.sort_by_key(|word| (word.is_prefix, &word.text));
@@ -54,30 +57,36 @@ impl PatternQuery {
 
     /// Counts the pattern's occurrences in each document of a segment, up to 255. `counts` is indexed by document.
     fn count(&self, index: &InvertedIndexReader, counts: &mut [u8]) -> io::Result<()> {
-        // A single word or prefix needs only its frequencies.
         if let Some([_]) = self.pattern.as_phrase() {
-            return for_each_list(index, &self.words[0].1, |list| {
-                let mut blocks =
-                    index.read_block_postings_from_terminfo(list, IndexRecordOption::WithFreqs)?;
-                while !blocks.docs().is_empty() {
-                    for (&document, &more) in zip(blocks.docs(), blocks.freqs()) {
-                        let count = &mut counts[document as usize];
-                        *count = count.saturating_add(more.try_into().unwrap_or(u8::MAX));
-                    }
-                    blocks.advance();
-                }
-                Ok(())
-            });
+            self.count_by_frequencies(index, counts)
+        } else {
+            self.count_by_positions(index, counts)
         }
+    }
 
-        // Any other pattern needs the positions of its words. `start` is the first document of each slice.
+    /// A single word or prefix needs no positions.
+    fn count_by_frequencies(&self, index: &InvertedIndexReader, counts: &mut [u8]) -> io::Result<()> {
+        for_each_list(index, &self.words[0].1, |list| {
+            let mut blocks = index.read_block_postings_from_terminfo(list, IndexRecordOption::WithFreqs)?;
+            while !blocks.docs().is_empty() {
+                for (&document, &more) in zip(blocks.docs(), blocks.freqs()) {
+                    let count = &mut counts[document as usize];
+                    *count = count.saturating_add(more.try_into().unwrap_or(u8::MAX));
+                }
+                blocks.advance();
+            }
+            Ok(())
+        })
+    }
+
+    fn count_by_positions(&self, index: &InvertedIndexReader, counts: &mut [u8]) -> io::Result<()> {
         let lists = self.words.iter().map(|(_, term)| PostingLists::of(index, term));
         let mut lists = lists.collect::<io::Result<Vec<_>>>()?;
-        for (start, counts) in zip((0..).step_by(SLICE as usize), counts.chunks_mut(SLICE as usize)) {
+        for (slice_start, counts) in zip((0..).step_by(SLICE as usize), counts.chunks_mut(SLICE as usize)) {
             // The occurrences of each of `self.words` in this slice.
             let mut found: Vec<WordPositions> = Vec::new();
             for lists in &mut lists {
-                found.push(lists.positions(index, start..start + SLICE, found.last())?);
+                found.push(lists.read_positions(index, slice_start..slice_start + SLICE, found.last())?);
             }
 
             // The last word was read only in the documents that have all other words.
@@ -88,13 +97,13 @@ impl PatternQuery {
                 let positions = |word: &Word| {
                     let of_word = zip(&self.words, &found).find(|(known, _)| known.0 == *word);
                     of_word.map_or_default(|(_, positions)| {
-                        within(positions, document)
+                        in_document(positions, document)
                             .iter()
                             .map(|occurrence| occurrence.position)
                             .collect()
                     })
                 };
-                counts[(document - start) as usize] = self.pattern.count(positions, u8::MAX);
+                counts[(document - slice_start) as usize] = self.pattern.count(positions, u8::MAX);
             }
         }
         Ok(())
@@ -110,8 +119,7 @@ struct Occurrence {
     position: u32,
 }
 
-/// The occurrences in one document.
-fn within(positions: &WordPositions, document: DocId) -> &[Occurrence] {
+fn in_document(positions: &WordPositions, document: DocId) -> &[Occurrence] {
     let rest = &positions[positions.partition_point(|other| other.document < document)..];
     &rest[..rest.iter().take_while(|other| other.document == document).count()]
 }
@@ -129,16 +137,15 @@ impl PostingLists {
         Ok(Self(lists))
     }
 
-    /// Reads the occurrences in a range of documents. `before` has those of the previous word, and the documents
-    /// without that word are skipped.
-    fn positions(
+    /// Reads the occurrences in a range of documents. It skips the documents in which `previous_word` does not occur.
+    fn read_positions(
         &mut self,
         index: &InvertedIndexReader,
         documents: Range<DocId>,
-        before: Option<&WordPositions>,
+        previous_word: Option<&WordPositions>,
     ) -> io::Result<WordPositions> {
         let mut found = Vec::new();
-        if before.is_some_and(Vec::is_empty) {
+        if previous_word.is_some_and(Vec::is_empty) {
             return Ok(found);
         }
 
@@ -149,7 +156,7 @@ impl PostingLists {
                 index.read_postings_from_terminfo(list, IndexRecordOption::WithFreqsAndPositions)?;
             *next = list.seek(documents.start.max(list.doc()));
             while *next < documents.end {
-                if before.is_none_or(|before| !within(before, *next).is_empty()) {
+                if previous_word.is_none_or(|previous| !in_document(previous, *next).is_empty()) {
                     list.positions(&mut positions);
                     found.extend(positions.iter().map(|&position| Occurrence {
                         document: *next,

@@ -1,7 +1,8 @@
 //! [`SearchStore`], which adds full-text search (NIP-50) to an event store.
 //!
 //! The [`Indexer`] builds the index from the store's change log. A search waits until the index has reached the log's
-//! end, takes candidates from it, and reads them from the wrapped store.
+//! end, takes candidates from it, and reads them from the wrapped store (`paging.rs`). Counts, outlines and deletions
+//! with a search are built on those pages. Every other call goes to the wrapped store.
 
 use std::{
     fmt, mem,
@@ -40,6 +41,7 @@ pub struct SearchStore {
     folder: Option<PathBuf>,
     /// The limit for a search's working time, and also for its wait until the index has caught up.
     budget: Duration,
+    /// A relay's index observes the store. An app's is woken by inserts and searches.
     mode: IndexerMode,
     /// Set by the first search, or by `start`.
     running: OnceCell<RunningIndexer>,
@@ -89,11 +91,11 @@ impl SearchStore {
 
     /// Opens the index, and keeps it up to date from now on.
     pub async fn start(&self) -> Result<(), Error> {
-        self.indexer().await.map(drop)
+        self.ensure_started().await.map(drop)
     }
 
     /// Returns the indexer, and starts it at the first call.
-    async fn indexer(&self) -> Result<&Arc<Indexer>, Error> {
+    async fn ensure_started(&self) -> Result<&Arc<Indexer>, Error> {
         let running = self.running.get_or_try_init(|| self.start_indexer()).await?;
         Ok(&running.indexer)
     }
@@ -188,7 +190,7 @@ impl SearchStore {
         }
 
         // The first page waits for the index, so that a search finds every event committed before it.
-        let indexer = self.indexer().await?;
+        let indexer = self.ensure_started().await?;
         let end = self.store.log().end().await?;
         let snapshot = self.snapshot_at(indexer, end).await?;
 
