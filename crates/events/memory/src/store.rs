@@ -1,8 +1,10 @@
 //! [`MemoryStore`], the event store that keeps its [`Rows`] in memory behind a lock.
 //!
-//! Writes happen one at a time, and the observers are called in that order.
+//! A read locks the rows, and scans them. A write takes three locks, in this order:
 //!
-//! The locks are taken in the order `turns`, `writing`, `rows`.
+//! 1. `write_permit`, which a write turn holds across its awaits;
+//! 2. `notifying`, so that the observers are called in the order of the writes;
+//! 3. `rows`, which it releases before it calls the observers.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -36,12 +38,12 @@ pub struct MemoryStore {
     rows: Mutex<Option<Rows>>,
     /// Locked from a change until its observers have returned, so that they are called in commit order. The
     /// rows are not locked meanwhile, so observers may read the store.
-    writing: Mutex<()>,
+    notifying: Mutex<()>,
     observers: Mutex<Vec<Observer>>,
     /// Has one permit. A write turn holds it until it ends, and every other change while it runs.
-    pub(crate) turns: Semaphore,
+    pub(crate) write_permit: Semaphore,
     /// Never has a permit, so acquiring one waits until the store closes the semaphore.
-    open: Arc<Semaphore>,
+    close_signal: Arc<Semaphore>,
 }
 
 impl MemoryStore {
@@ -52,10 +54,10 @@ impl MemoryStore {
             version_rules: VersionRules::default(),
             epoch: RandomState::new().hash_one(()),
             rows: Mutex::new(Some(Rows::default())),
-            writing: Mutex::new(()),
+            notifying: Mutex::new(()),
             observers: Mutex::new(Vec::new()),
-            turns: Semaphore::new(1),
-            open: Arc::new(Semaphore::new(0)),
+            write_permit: Semaphore::new(1),
+            close_signal: Arc::new(Semaphore::new(0)),
         }
     }
 
@@ -70,19 +72,22 @@ impl MemoryStore {
         &'s self,
         work: impl FnOnce(&mut Rows, &mut Vec<Change>) -> T + Send + 's,
     ) -> BoxFuture<'s, Result<T, Error>> {
-        match self.turns.try_acquire() {
-            Ok(_turn) => done(self.change(work)),
+        match self.write_permit.try_acquire() {
+            Ok(_permit) => done(self.write_with_permit(work)),
             Err(_) => Box::pin(async move {
-                let _turn = self.turns.acquire().await;
-                self.change(work)
+                let _permit = self.write_permit.acquire().await;
+                self.write_with_permit(work)
             }),
         }
     }
 
-    /// Runs `work`, and calls the observers with the changes that it has recorded. The caller holds the permit of
-    /// `turns`.
-    pub(crate) fn change<T>(&self, work: impl FnOnce(&mut Rows, &mut Vec<Change>) -> T) -> Result<T, Error> {
-        let _writing = lock(&self.writing);
+    /// Runs `work`, and calls the observers with the changes that it has recorded. The caller holds
+    /// `write_permit`.
+    pub(crate) fn write_with_permit<T>(
+        &self,
+        work: impl FnOnce(&mut Rows, &mut Vec<Change>) -> T,
+    ) -> Result<T, Error> {
+        let _notifying = lock(&self.notifying);
         let mut changes = Vec::new();
         let result = self.with_rows(|rows| work(rows, &mut changes))?;
 
@@ -377,14 +382,14 @@ impl EventStore for MemoryStore {
     }
 
     fn closed(&self) -> BoxFuture<'static, ()> {
-        let open = Arc::clone(&self.open);
-        Box::pin(async move { drop(open.acquire().await) })
+        let signal = Arc::clone(&self.close_signal);
+        Box::pin(async move { drop(signal.acquire().await) })
     }
 
     fn close(&self) -> BoxFuture<'_, ()> {
-        let _writing = lock(&self.writing);
+        let _notifying = lock(&self.notifying);
         *lock(&self.rows) = None;
-        self.open.close();
+        self.close_signal.close();
         done(())
     }
 

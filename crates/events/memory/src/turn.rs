@@ -31,7 +31,7 @@ struct Turn<'s> {
 
 /// Waits for other writers, and begins a turn. The unit value stands in for a database transaction.
 pub(crate) async fn begin(store: &MemoryStore) -> Result<Begun<'_>, Error> {
-    let permit = store.turns.acquire().await.map_err(|_| Error::Closed)?;
+    let permit = store.write_permit.acquire().await.map_err(|_| Error::Closed)?;
     let turn = Turn {
         store,
         rows: store.with_rows(|rows| rows.clone())?,
@@ -74,7 +74,7 @@ impl EngineTurn for Turn<'_> {
 
     fn committed(&mut self) -> BoxFuture<'_, ()> {
         // A closed store has no rows left to change.
-        let _ = self.store.change(|rows, changes| {
+        let _ = self.store.write_with_permit(|rows, changes| {
             // Readers of the change log save their positions and states without waiting for a turn. The copy of those
             // may be out of date, so the store's are kept.
             self.rows.consumers = take(&mut rows.consumers);
