@@ -17,11 +17,11 @@
 //!   So each index has two [halves](Half): a public one, and one for rooms. A reader who sees no room scans exactly
 //!   the rows that a store without rooms has, and the sums of ids cover only those rows.
 
-mod answered;
 mod assignment;
 mod backfill;
 mod half;
 pub mod held;
+mod parent_lookup;
 mod reach;
 pub mod sealed;
 
@@ -32,10 +32,10 @@ use esker_nostr::{
 };
 
 pub use self::{
-    answered::{Answered, DELETIONS, PendingMoves, mentions, read},
     assignment::{Assignment, Moved},
     backfill::assign_stored,
     half::{Half, created_at, indexed_time},
+    parent_lookup::{DELETIONS, ParentLookup, PendingMoves, mentions, read},
     reach::{Among, Name, Reach, Reaches, TAG, names},
 };
 use crate::{Address, BoxFuture, Detail, Error, EventStore, Outline, Page, Pager, Query, Reconcile, Targets};

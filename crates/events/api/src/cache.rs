@@ -147,6 +147,16 @@ impl ValueLocation {
     }
 }
 
+/// The values that leave the cache with the oldest segment.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Eviction {
+    /// The segment is freed.
+    All,
+    /// The segment becomes the newest. Each value that has a use left spends one, moves to the segment's front, and gets
+    /// the number that the segment is about to have.
+    Unread,
+}
+
 /// A part of the cache with its own lock. The alignment keeps the fields out of the lock's cache line, to which
 /// each reader writes.
 #[repr(align(64))]
@@ -191,7 +201,8 @@ impl Shard {
         }
 
         let segment = &self.segments[self.newest.wrapping_sub(location.segment).into()];
-        Some(entry(&segment[location.start as usize..]).1)
+        let (_, value) = entry(&segment[location.start as usize..]);
+        Some(value)
     }
 
     /// Appends a value to the newest segment, or begins one more segment for it. If the survivors in a reused segment
@@ -222,7 +233,7 @@ impl Shard {
 
     /// Frees the oldest segments with all their values, until the shard is within its budget.
     fn shrink(&mut self) {
-        while self.bytes() > self.budget && self.take_oldest(false).is_some() {}
+        while self.bytes() > self.budget && self.take_oldest(Eviction::All).is_some() {}
     }
 
     /// The bytes that count against the budget: the reserved ones, the hash table, and the segments.
@@ -242,7 +253,7 @@ impl Shard {
         // Free the memory of a table that has become mostly empty, but leave it room to grow.
         self.locations.shrink_to(4 * self.locations.len());
         let oldest = if self.is_full() {
-            self.take_oldest(true)
+            self.take_oldest(Eviction::Unread)
         } else {
             None
         };
@@ -252,13 +263,10 @@ impl Shard {
     }
 
     /// Removes the oldest segment from the ring, and evicts its values.
-    ///
-    /// With `is_reused`, the caller makes it the newest segment. Each value that has a use left then spends one,
-    /// moves to the segment's front, and gets the number that the segment is about to have.
-    fn take_oldest(&mut self, is_reused: bool) -> Option<Vec<u8>> {
+    fn take_oldest(&mut self, eviction: Eviction) -> Option<Vec<u8>> {
         let mut segment = self.segments.pop_back()?;
         let mut start = 0;
-        let mut kept = 0;
+        let mut kept_bytes = 0;
         while start < segment.len() {
             let (key, value) = entry(&segment[start..]);
             let end = start + ENTRY_HEADER_BYTES + value.len();
@@ -268,10 +276,12 @@ impl Shard {
                 && usize::from(self.newest.wrapping_sub(location.segment)) == self.segments.len()
                 && location.start as usize == start
             {
-                if is_reused && let Some(uses) = location.uses.get_mut().checked_sub(1) {
-                    *location = ValueLocation::new(self.newest.wrapping_add(1), kept, uses);
-                    segment.copy_within(start..end, kept);
-                    kept += end - start;
+                if eviction == Eviction::Unread
+                    && let Some(uses) = location.uses.get_mut().checked_sub(1)
+                {
+                    *location = ValueLocation::new(self.newest.wrapping_add(1), kept_bytes, uses);
+                    segment.copy_within(start..end, kept_bytes);
+                    kept_bytes += end - start;
                 } else {
                     self.locations.remove(&key);
                 }
@@ -279,7 +289,7 @@ impl Shard {
             start = end;
         }
 
-        segment.truncate(kept);
+        segment.truncate(kept_bytes);
         Some(segment)
     }
 }

@@ -31,7 +31,7 @@ pub(super) async fn may_see(hook: &Hook, node: &Arc<Node>, event: &Event) -> Res
     if let Some(audiences) = node.store.audiences()
         && node.guards_events()
         && audience::is_reply(event)
-        && let [room, ..] = &audience::Answered::by(audiences, event).await?.rooms[..]
+        && let [room, ..] = &audience::ParentLookup::of(audiences, event).await?.rooms[..]
     {
         stored = event.with_audience(room, None, false).stored().clone();
     }

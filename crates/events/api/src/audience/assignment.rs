@@ -59,11 +59,12 @@ pub struct Assignment {
     /// The room of each id and address that is known to have one. It is `HELD` for a reply that this batch holds.
     rooms: HashMap<String, String>,
     /// The references that have got a room, and whose stored children the engine has not looked up yet.
-    unvisited: Vec<Reference>,
+    children_to_look_up: Vec<Reference>,
     /// The planned moves, by the offsets of the stored events.
     moved: BTreeMap<i64, Moved>,
-    /// The targets that are known to exist. `None` if the batch has no marked reply.
-    present: Option<Parents>,
+    /// `None` if the batch has no marked reply, and once the holds are decided.
+    existing_targets: Option<Parents>,
+    /// The stored targets that are held replies.
     held_targets: Vec<Reference>,
     /// The held replies that become public, unless they get a room.
     released: HashSet<EventId>,
@@ -91,13 +92,12 @@ impl Assignment {
 
     /// Assigns the rooms that the batch's events name, or bring from another store.
     ///
-    /// `lacking` describes stored events that lack their audience. This takes from it the held replies to release, and
-    /// the targets whose rooms are known.
-    pub fn new(batch: &[Arc<Event>], lacking: &PendingMoves) -> Self {
+    /// From `pending`, it takes the held replies to release, and the targets whose rooms are known.
+    pub fn new(batch: &[Arc<Event>], pending: &PendingMoves) -> Self {
         let mut assignment = Self {
             batch: batch.to_vec(),
-            present: batch.iter().any(|event| is_held(event)).then(Parents::default),
-            released: lacking.released.iter().copied().collect(),
+            existing_targets: batch.iter().any(|event| is_held(event)).then(Parents::default),
+            released: pending.released.iter().copied().collect(),
             ..Self::default()
         };
 
@@ -120,7 +120,7 @@ impl Assignment {
         }
 
         // These parents are not in the batch, but their rooms are known.
-        for (tag, room) in &lacking.parents {
+        for (tag, room) in &pending.parents {
             assignment.propagate(vec![tag.clone()], room);
         }
         assignment
@@ -142,7 +142,7 @@ impl Assignment {
 
     /// Returns `true` if [`add_targets`](Self::add_targets) also needs the targets that have no audience.
     pub fn needs_public_targets(&self) -> bool {
-        self.present.is_some()
+        self.existing_targets.is_some()
     }
 
     /// Takes the result of looking up `targets`: the stored events, and the id and former room of each target that was
@@ -152,7 +152,7 @@ impl Assignment {
         for event in stored {
             if is_held(event) {
                 self.held_targets.extend(references(event));
-            } else if let Some(present) = &mut self.present {
+            } else if let Some(present) = &mut self.existing_targets {
                 present.add(event);
             }
         }
@@ -180,7 +180,7 @@ impl Assignment {
     /// them (STORE-A02). An engine looks them up only if the batch [needs public
     /// targets](Self::needs_public_targets).
     pub fn add_removed_public_targets(&mut self, ids: Vec<EventId>) {
-        if let Some(present) = &mut self.present {
+        if let Some(present) = &mut self.existing_targets {
             present.add_removed(ids);
         }
     }
@@ -189,10 +189,10 @@ impl Assignment {
     /// empty list ends the search.
     pub fn next_child_tags(&mut self) -> Vec<Reference> {
         // Rooms come first, so that a reply is held only if no parent gives it a room.
-        if self.unvisited.is_empty() && !replace(&mut self.has_decided_holds, true) {
+        if self.children_to_look_up.is_empty() && !replace(&mut self.has_decided_holds, true) {
             self.decide_holds();
         }
-        take(&mut self.unvisited)
+        take(&mut self.children_to_look_up)
     }
 
     /// Returns the lowest indexed time at which to look for the stored children with a tag of this name.
@@ -210,41 +210,46 @@ impl Assignment {
         half.times(i64::MIN, i64::MAX).0
     }
 
-    /// Holds the marked replies that lack a parent, and the children of held replies. Other marked replies
-    /// become public (STORE-A06).
+    /// Holds the marked replies that lack a parent, and the children of held replies (STORE-A06).
     fn decide_holds(&mut self) {
-        let mut references = Vec::new();
-        if let Some(mut present) = self.present.take() {
-            // A marked reply that is stored already, and not held, is a duplicate and changes nothing. Remove its mark,
-            // or the children of the stored reply would be held.
-            for event in &mut self.batch {
-                if is_held(event) && present.has(event) {
-                    *event = Arc::new(event.to_public());
-                }
-            }
-
-            // A target in the same batch counts as present.
-            for event in &self.batch {
-                present.add(event);
-            }
-
-            // A marked reply becomes public if all of its targets are present.
-            for event in self.batch.iter_mut().filter(|event| is_held(event)) {
-                *event = Arc::new(if present.has_all_of(event) {
-                    event.to_public()
-                } else {
-                    // The reply stays held: it has no former offset, and is early. Its own children are held with it.
-                    references.extend(super::references(event));
-                    event.with_audience(HELD, None, true)
-                });
-            }
-        }
+        let mut references = match self.existing_targets.take() {
+            Some(existing) => self.hold_or_publish_marked(existing),
+            None => Vec::new(),
+        };
 
         // The batch's children of stored, held replies are held too.
         for (_, value) in take(&mut self.held_targets) {
             references.extend(self.assign_children(&value, HELD, Arrival::Early));
         }
         self.propagate(references, HELD);
+    }
+
+    /// Holds each marked reply that lacks a target, and makes the others public. Returns the references of the held
+    /// ones, whose children are held with them.
+    fn hold_or_publish_marked(&mut self, mut existing: Parents) -> Vec<Reference> {
+        // A marked reply that is stored already, and not held, is a duplicate and changes nothing. Remove its mark,
+        // or the children of the stored reply would be held.
+        for event in &mut self.batch {
+            if is_held(event) && existing.has(event) {
+                *event = Arc::new(event.to_public());
+            }
+        }
+
+        for event in &self.batch {
+            existing.add(event);
+        }
+
+        let mut held = Vec::new();
+        for event in self.batch.iter_mut().filter(|event| is_held(event)) {
+            *event = Arc::new(if existing.has_all_of(event) {
+                event.to_public()
+            } else {
+                held.extend(references(event));
+                let is_early = true;
+                event.with_audience(HELD, None, is_early)
+            });
+        }
+        held
     }
 
     /// Plans a move for each of these stored events that names a room, has a parent in a room, or is
@@ -265,27 +270,31 @@ impl Assignment {
                 // The event gets a room or becomes held. A reply that is held already and would stay so does not
                 // move.
                 Some(room) if !was_held || room != HELD => {
-                    // A held reply is always early. Another event is early if it inherits the room because of this
-                    // batch, since it was stored before its target. With an empty batch, no target is new.
-                    let is_early = was_held || own(&from).is_none() && !self.batch.is_empty();
-
-                    // A move stores the event at a new offset. Hooks, which turn new events into jobs, use the former
-                    // offset to skip an event that they have seen. They do not see held replies, so the offset of a
-                    // held reply does not count.
-                    let former_offset = if was_held {
-                        from.former_offset()
-                    } else {
-                        Some(offset)
-                    };
-
                     self.propagate(references(&from), &room);
-                    Arc::new(from.with_audience(&room, former_offset, is_early))
+                    Arc::new(self.moved_copy(&from, offset, &room))
                 }
                 None if was_held && self.released.contains(&from.id()) => Arc::new(from.to_public()),
                 _ => continue,
             };
             self.moved.insert(offset, Moved { offset, from, to });
         }
+    }
+
+    /// Returns the event that is stored at `offset`, as it will be stored in `room`.
+    fn moved_copy(&self, stored: &Event, offset: i64, room: &str) -> Event {
+        let was_held = is_held(stored);
+        // A held reply is always early. Another event is early if it inherits the room because of this batch, since it
+        // was stored before its target. With an empty batch, no target is new.
+        let is_early = was_held || own(stored).is_none() && !self.batch.is_empty();
+
+        // A move stores the event at a new offset. Hooks, which turn new events into jobs, use the former offset to skip
+        // an event that they have seen. They do not see held replies, so the offset of a held reply does not count.
+        let former_offset = if was_held {
+            stored.former_offset()
+        } else {
+            Some(offset)
+        };
+        stored.with_audience(room, former_offset, is_early)
     }
 
     /// Returns the stored events to move, and the batch with its audiences. The moves must be applied first.
@@ -297,7 +306,8 @@ impl Assignment {
                 && room != HELD
                 && rooms.iter().all(|other| *other == Some(room))
             {
-                *event = Arc::new(event.with_audience(room, None, false));
+                let is_early = false;
+                *event = Arc::new(event.with_audience(room, None, is_early));
             }
         }
 
@@ -330,7 +340,7 @@ impl Assignment {
         while let Some((name, value)) = references.pop() {
             references.extend(self.assign_children(&value, room, Arrival::Early));
             self.rooms.entry(value.clone()).or_insert_with(|| room.to_owned());
-            self.unvisited.push((name, value));
+            self.children_to_look_up.push((name, value));
         }
     }
 }

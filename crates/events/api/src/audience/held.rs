@@ -15,7 +15,7 @@ use std::{collections::HashSet, sync::Arc};
 use esker_nostr::{Event, EventFields as _, EventId, Filter};
 
 use super::{
-    Among, Audiences, Name, PendingMoves, Reach, Reaches, answered::take_stored, is_reply, own,
+    Among, Audiences, Name, PendingMoves, Reach, Reaches, is_reply, own, parent_lookup::take_stored,
     parent_references, references, remembered, targets,
 };
 use crate::{Address, Error, EventStore, Pager, Query, Targets};

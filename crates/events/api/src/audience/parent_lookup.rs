@@ -2,7 +2,7 @@
 //!
 //! A child inherits the room of a parent, even of a removed one, so that the replies to a private event stay private.
 //!
-//! - [`Answered`] describes the parents of an incoming event, so that the relay can decide whether to accept it.
+//! - [`ParentLookup`] describes the parents of an incoming event, so that the relay can decide whether to accept it.
 //! - [`PendingMoves`] lists stored events that still need their audience.
 
 use esker_nostr::{Event, EventFields, EventId, Filter, kind};
@@ -18,7 +18,7 @@ pub const DELETIONS: [u16; 2] = [kind::DELETION, DELETE_EVENT];
 /// What a store knows about the parents of one event.
 #[derive(Debug, Default)]
 #[non_exhaustive]
-pub struct Answered {
+pub struct ParentLookup {
     /// The rooms of the parents, each once.
     pub rooms: Vec<String>,
     /// True if no parent has a known room, but a missing parent was deleted in a room.
@@ -31,9 +31,9 @@ pub struct Answered {
     pub as_of: i64,
 }
 
-impl Answered {
+impl ParentLookup {
     /// Looks up the parents of `event`.
-    pub async fn by(store: &dyn Audiences, event: &Event) -> Result<Self, Error> {
+    pub async fn of(store: &dyn Audiences, event: &Event) -> Result<Self, Error> {
         // `missing` begins with all parents, and `take_stored` removes those that the store has.
         let mut missing = targets([event]);
         let (stored, as_of) = take_stored(store, &mut missing).await?;

@@ -4,10 +4,11 @@
 //!
 //! 1. It reads the events, and adds the hashes of the rows that each should have.
 //! 2. It reads the index tables, and subtracts the hashes of the rows that they have.
-//! 3. Only for an event whose balance is not zero does it compare the rows themselves.
+//! 3. Only for an event whose balance is not zero does it look up the rows, to find the *missing* ones.
+//! 4. If those do not explain a balance, it reads the tables again for *stray* rows, which belong to no event.
 //!
 //! In a healthy store, each table is read once, in its own order. The check uses many short transactions, and other
-//! writes continue between them. So step 3 confirms each difference in a single transaction before it is reported.
+//! writes continue between them. So steps 3 and 4 confirm each difference in a single transaction.
 
 use esker_nostr::EventId;
 
@@ -135,32 +136,7 @@ pub async fn compare<T: Tables>(tables: &T, check: Check, report: Reporter<'_>) 
     read_events(tables, check, last, &mut balance, report).await?;
     tables.prepare().await?;
     read_index(tables, check.repair, &mut balance, report).await?;
-
-    // Step 3: look for missing rows first. A balance that they do not explain shows stray rows.
-    let mut after = 0;
-    loop {
-        let different = balance.different(after, EVENTS_COMPARED_AT_ONCE);
-        let Some(end) = different.last() else { break };
-        after = *end;
-
-        let stored = tables.incomplete(different.clone(), check.repair).await?;
-        for event in &stored {
-            if !event.missing.is_empty() {
-                found(report, Part::Index, describe_incomplete::<T>(event), check.repair);
-            }
-            // Count the missing rows as present, so that only stray rows remain in the balance.
-            balance.subtract_found(&event.missing);
-        }
-
-        // An event that step 1 has seen, and that is gone, was removed meanwhile with its rows. Its balance means
-        // nothing.
-        for seq in different {
-            if balance.is_marked_stored(seq) && !stored.iter().any(|event| event.seq == seq) {
-                balance.ignore(seq);
-            }
-        }
-    }
-
+    find_incomplete(tables, check.repair, &mut balance, report).await?;
     if balance.has_difference() {
         find_stray(tables, check.repair, &balance, report).await?;
     }
@@ -234,7 +210,40 @@ async fn read_index<T: Tables>(
     Ok(())
 }
 
-/// Reads the index tables again, and reports the stray rows of each offset whose balance is still not zero.
+/// Step 3: reports the rows that the events with a balance other than zero lack.
+async fn find_incomplete<T: Tables>(
+    tables: &T,
+    repair: bool,
+    balance: &mut RowBalance,
+    report: Reporter<'_>,
+) -> Result<(), Error> {
+    let mut after = 0;
+    loop {
+        let different = balance.different(after, EVENTS_COMPARED_AT_ONCE);
+        let Some(end) = different.last() else { break };
+        after = *end;
+
+        let stored = tables.incomplete(different.clone(), repair).await?;
+        for event in &stored {
+            if !event.missing.is_empty() {
+                found(report, Part::Index, describe_incomplete::<T>(event), repair);
+            }
+            // Count the missing rows as present, so that only stray rows remain in the balance.
+            balance.subtract_found(&event.missing);
+        }
+
+        // An event that step 1 has seen, and that is gone, was removed meanwhile with its rows. Its balance means
+        // nothing.
+        for seq in different {
+            if balance.is_marked_stored(seq) && !stored.iter().any(|event| event.seq == seq) {
+                balance.ignore(seq);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Step 4: reads the index tables again, and reports the stray rows of each offset whose balance is still not zero.
 async fn find_stray<T: Tables>(
     tables: &T,
     repair: bool,

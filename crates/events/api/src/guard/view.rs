@@ -3,9 +3,9 @@
 //! A [`Guard`]'s state follows the store's change log, so it must catch up to a change's offset before it judges the
 //! change.
 //!
-//! Counts, outlines and reconciliations have a fast path for a guard that hides only events of rooms: see
-//! [`SplitReader`]. Where that does not suit, as for a filter with a limit or a search, every matching event is read
-//! and tested.
+//! Counts, outlines and reconciliations have a fast path for a guard that hides only events of rooms: a [`SplitReader`]
+//! takes the public events from the indexes, and tests only those of rooms. Where that does not suit, as for a filter
+//! with a limit or a search, every matching event is read and tested.
 
 use std::{
     fmt,
@@ -72,7 +72,7 @@ impl Guarded {
     }
 
     /// Lets the guard catch up with these changes, and then removes those that it hides.
-    async fn hide(&self, changes: &mut Vec<Change>) -> Result<(), Error> {
+    async fn remove_hidden(&self, changes: &mut Vec<Change>) -> Result<(), Error> {
         if let Some(offset) = changes.last().and_then(Change::offset) {
             self.guard.catch_up(offset).await?;
         }
@@ -93,22 +93,26 @@ fn shows(guard: &dyn Guard, change: &Change) -> bool {
 }
 
 /// Hides what either guard hides.
-struct BothGuards(Arc<dyn Guard>, Arc<dyn Guard>);
+struct BothGuards {
+    /// The guard of the [`Guarded`] store, which also decides where the indexes are searched.
+    own: Arc<dyn Guard>,
+    of_caller: Arc<dyn Guard>,
+}
 
 impl Guard for BothGuards {
     fn catch_up(&self, offset: i64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            self.0.catch_up(offset).await?;
-            self.1.catch_up(offset).await
+            self.own.catch_up(offset).await?;
+            self.of_caller.catch_up(offset).await
         })
     }
 
     fn sees(&self, event: Canonical<'_>) -> bool {
-        self.0.sees(event) && self.1.sees(event)
+        self.own.sees(event) && self.of_caller.sees(event)
     }
 
     fn reach(&self, filter: &Filter) -> Reach {
-        self.0.reach(filter)
+        self.own.reach(filter)
     }
 }
 
@@ -118,7 +122,10 @@ impl EventStore for Guarded {
     }
 
     fn guarded_page(&self, query: Query, guard: Arc<dyn Guard>) -> BoxFuture<'_, Result<Page, Error>> {
-        let both = BothGuards(Arc::clone(&self.guard), guard);
+        let both = BothGuards {
+            own: Arc::clone(&self.guard),
+            of_caller: guard,
+        };
         self.store.guarded_page(query, Arc::new(both))
     }
 
@@ -302,7 +309,7 @@ impl ChangeLog for Guarded {
         Box::pin(async move {
             let mut page = self.store.log().changes(after, limits).await?;
             if let LogPage::Changes { changes, .. } = &mut page {
-                self.hide(changes).await?;
+                self.remove_hidden(changes).await?;
             }
             Ok(page)
         })
@@ -318,7 +325,7 @@ impl ChangeLog for Guarded {
                 let mut part = self.store.log().accepted_at(offsets.clone(), left).await?;
                 let last = part.last().and_then(Change::offset).unwrap_or(i64::MAX);
                 offsets.retain(|offset| *offset > last);
-                self.hide(&mut part).await?;
+                self.remove_hidden(&mut part).await?;
                 left = left.saturating_sub(part.iter().map(Change::json_bytes).sum());
                 found.append(&mut part);
             }

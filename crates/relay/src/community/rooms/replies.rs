@@ -13,7 +13,7 @@ use std::{fmt, sync::Arc};
 
 use esker_events_api::{
     Address, Error,
-    audience::{self, Answered, Audiences, Reach, held},
+    audience::{self, Audiences, ParentLookup, Reach, held},
 };
 use esker_nostr::{Event, EventFields as _, EventId, Filter, kind};
 
@@ -62,7 +62,7 @@ pub(super) async fn decide(node: &Node, event: &Event, now: Option<i64>) -> Resu
         return Ok(());
     }
 
-    let parents = Answered::by(audiences, event).await?;
+    let parents = ParentLookup::of(audiences, event).await?;
     let rooms = node.part::<Rooms>();
     // The parents have no room if they are public, missing or held.
     let id = match &parents.rooms[..] {
