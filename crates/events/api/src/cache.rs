@@ -152,8 +152,8 @@ impl ValueLocation {
 enum Eviction {
     /// The segment is freed.
     All,
-    /// The segment becomes the newest. Each value that has a use left spends one, moves to the segment's front, and gets
-    /// the number that the segment is about to have.
+    /// The segment becomes the newest. Each value that has a use left spends one, moves to the segment's front, and
+    /// gets the number that the segment is about to have.
     Unread,
 }
 

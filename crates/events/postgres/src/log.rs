@@ -284,8 +284,8 @@ pub(crate) async fn page(
     })
 }
 
-/// Returns `true` if the position has another epoch, lies beyond the log's end, or lies among the offsets that a jump has
-/// skipped. In the last case, its reader has seen commits that were lost.
+/// Returns `true` if the position has another epoch, lies beyond the log's end, or lies among the offsets that a jump
+/// has skipped. In the last case, its reader has seen commits that were lost.
 async fn is_of_other_log(database: &Database, position: LogPosition, log: &LogState) -> Result<bool, Error> {
     let highest_seen = position.removals_after();
     if position.epoch() != log.end.epoch() || highest_seen > log.end.offset() {

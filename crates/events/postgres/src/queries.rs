@@ -257,8 +257,8 @@ impl<'w> QueryExecutor<'w> {
                 return false;
             }
 
-            // Once the group is finished, the cursor moves to the last position that its sort key can stand for, even if
-            // none of its events has matched.
+            // Once the group is finished, the cursor moves to the last position that its sort key can stand for, even
+            // if none of its events has matched.
             let group_end = group[0].position();
             let mut group: Vec<(Key, Stored)> = group
                 .iter()

@@ -19,7 +19,8 @@
 //!
 //! - `plan.rs` chooses a filter's access path, unless `lookup.rs` finds its events by id or address. `scan_set.rs`
 //!   lists the path's scans, `index_scan.rs` runs one, and `index_pages.rs` has their statements.
-//! - `merge.rs` merges the scans, and `emitter.rs` checks what they find. `budget.rs` chooses the thread, and limits the time.
+//! - `merge.rs` merges the scans, and `emitter.rs` checks what they find. `budget.rs` chooses the thread, and limits
+//!   the time.
 //! - `proof.rs` decides when an index row is enough for a count.
 //! - `feed.rs` picks the events of many authors out of the newest events.
 //!

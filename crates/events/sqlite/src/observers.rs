@@ -268,8 +268,8 @@ impl Observers {
         }
     }
 
-    /// Renews this handle's registration if that is due, and then reads the log. The order matters, because commits that precede
-    /// the registration send no wake.
+    /// Renews this handle's registration if that is due, and then reads the log. The order matters, because commits
+    /// that precede the registration send no wake.
     async fn register_and_read_log(&self, database: &WeakDatabase) {
         let Some(database) = database.upgrade() else {
             return;

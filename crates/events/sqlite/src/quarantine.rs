@@ -30,8 +30,8 @@ use crate::{
     writing::{quarantine_rows, remove::parse_stored},
 };
 
-/// Here and below, the case -1 is `versions::CASE`, which has the old versions of profiles and lists. The unary plus keeps
-/// SQLite from using the index by case.
+/// Here and below, the case -1 is `versions::CASE`, which has the old versions of profiles and lists. The unary plus
+/// keeps SQLite from using the index by case.
 const CASES: &str = "SELECT case_number, count(*) FROM esker_quarantine WHERE +case_number <> -1 GROUP BY case_number ORDER BY case_number";
 const HONOURED_REQUESTS: &str = "SELECT seq FROM esker_vanishes";
 /// Puts the request to vanish at the offset `?2` in force, if that event is still stored.
@@ -58,7 +58,8 @@ fn decode_held(row: &Row<'_>) -> Result<Held, DatabaseError> {
     Ok(Held::new(row.get(0)?, EventId(row.get(1)?), json))
 }
 
-/// Runs `FIND`, `VERSIONS` or `DELETE_AND_RETURN` for each key, and returns the rows in the order of their cursors, without duplicates.
+/// Runs `FIND`, `VERSIONS` or `DELETE_AND_RETURN` for each key, and returns the rows in the order of their cursors,
+/// without duplicates.
 fn query_each_key(sql: &Connection, statement: &str, keys: &[[u8; 32]]) -> Result<Vec<Held>, DatabaseError> {
     let mut statement = sql.prepare_cached(statement)?;
     let mut found = BTreeMap::new();

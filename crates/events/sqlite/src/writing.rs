@@ -295,8 +295,8 @@ impl SharedState {
                 Ok(Outcome::Ephemeral)
             }
             Decision::Keep(effects) => {
-                // The index finds only candidates for what the event replaces or deletes. A candidate that has vanished loses
-                // its rows in any case.
+                // The index finds only candidates for what the event replaces or deletes. A candidate that has vanished
+                // loses its rows in any case.
                 for seq in facts.removable(event, &effects)? {
                     let Some(stored) = facts.event(seq)? else { continue };
                     let reason = if vanishing.hides(sql, seq, Canonical::new(stored.json()))? {

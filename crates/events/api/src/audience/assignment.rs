@@ -287,8 +287,9 @@ impl Assignment {
         // was stored before its target. With an empty batch, no target is new.
         let is_early = was_held || own(stored).is_none() && !self.batch.is_empty();
 
-        // A move stores the event at a new offset. Hooks, which turn new events into jobs, use the former offset to skip
-        // an event that they have seen. They do not see held replies, so the offset of a held reply does not count.
+        // A move stores the event at a new offset. Hooks, which turn new events into jobs, use the former offset to
+        // skip an event that they have seen. They do not see held replies, so the offset of a held reply does not
+        // count.
         let former_offset = if was_held {
             stored.former_offset()
         } else {

@@ -103,8 +103,8 @@ impl Tables for CheckedTables<'_> {
 }
 
 impl CheckedTables<'_> {
-    /// The rows that an event should have: its index rows, and last its own row. A request to vanish has a row among the
-    /// requests only if this relay has honoured it.
+    /// The rows that an event should have: its index rows, and last its own row. A request to vanish has a row among
+    /// the requests only if this relay has honoured it.
     fn expected_rows(
         &self,
         indexes: &IndexStates,

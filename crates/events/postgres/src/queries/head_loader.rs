@@ -25,8 +25,8 @@ use crate::{
 /// Begins a generation with a random number, unless one exists.
 const BEGIN_GENERATION: &str = "INSERT INTO {schema}.event_era DEFAULT VALUES ON CONFLICT DO NOTHING";
 
-/// The most statements that [`serve`] runs. Three suffice to load all heads, and the fourth reloads the heads that writes
-/// have invalidated meanwhile.
+/// The most statements that [`serve`] runs. Three suffice to load all heads, and the fourth reloads the heads that
+/// writes have invalidated meanwhile.
 const MAX_STATEMENTS: usize = 4;
 
 /// The most bytes of text that one statement for heads may fetch.
@@ -38,8 +38,8 @@ const LONGEST_TEXT: usize = 128 << 10;
 /// bypasses it.
 const MAX_CHANGES: i64 = 64;
 
-/// The columns of the statement in [`load_heads`], which returns one row for each [`HeadRead`]. From `KEYS` on, they are
-/// arrays with one element for each key.
+/// The columns of the statement in [`load_heads`], which returns one row for each [`HeadRead`]. From `KEYS` on, they
+/// are arrays with one element for each key.
 mod column {
     pub(super) const GENERATION: usize = 1;
     pub(super) const OFFSET: usize = 2;
@@ -62,8 +62,8 @@ pub(super) struct CachedKeys {
 
 /// Serves the requests from the cache. Returns `None` if the server should run the scans instead.
 ///
-/// Each attempt loads the heads that the cache lacks, lets the cache catch up with the server, and asks the cache again.
-/// Even without a cache miss, one attempt is needed to learn the server's version.
+/// Each attempt loads the heads that the cache lacks, lets the cache catch up with the server, and asks the cache
+/// again. Even without a cache miss, one attempt is needed to learn the server's version.
 pub(super) async fn serve(
     shared: &SharedState,
     source: &mut Source<'_>,

@@ -228,8 +228,8 @@ impl IndexScan {
     }
 }
 
-/// Builds a query for the kinds that the author or tag `l.value` has, each with its `newest` time. `column` is the first
-/// column of the index.
+/// Builds a query for the kinds that the author or tag `l.value` has, each with its `newest` time. `column` is the
+/// first column of the index.
 ///
 /// This is a *skip scan*: it seeks from each kind to the next lower one. Ordering by time forces the index that starts
 /// with `column`. In a store of mostly one author, Postgres would otherwise use the index by kind.

@@ -1,5 +1,5 @@
-//! Answers the messages of a reconciliation (NIP-77) from the stored sums, and reads only the spans whose events an answer
-//! needs.
+//! Answers the messages of a reconciliation (NIP-77) from the stored sums, and reads only the spans whose events an
+//! answer needs.
 
 use esker_db_postgres::{Database, Error, HeldTransaction};
 use esker_events_api::Reconcile;
@@ -65,8 +65,8 @@ pub(crate) async fn answer(
 /// Reads the events that the sums include but the reconciliation must not: those that have expired by `expired_by`, and
 /// those of the kinds in `request.without`.
 ///
-/// If that list has all private kinds, `request.sum` subtracts each span's private sum. Then `request.counts` is false for
-/// those kinds, so that their events are not subtracted twice.
+/// If that list has all private kinds, `request.sum` subtracts each span's private sum. Then `request.counts` is false
+/// for those kinds, so that their events are not subtracted twice.
 async fn hidden_events(
     snapshot: &mut HeldTransaction,
     request: &Reconcile,

@@ -359,15 +359,15 @@ fn is_confirmed_stray(
     Ok(match row.table {
         // The tag rows of a removed event rightly stay in their segments until a compaction.
         rows::BY_TAG => !removed.has(row.seq)? && tags::find(segments, row)? == Some(Row::of_index_row(row)),
-        // A damaged request to delete or vanish keeps its rows after it was set aside, so that it still blocks the events
-        // that it names.
+        // A damaged request to delete or vanish keeps its rows after it was set aside, so that it still blocks the
+        // events that it names.
         rows::DELETIONS | rows::VANISHES if damage::is_kept_request(segments.sql, row.seq)? => false,
         _ => exists(segments, row)?,
     })
 }
 
-/// Returns the expected row that a compaction may have dropped in favour of a stray one, because it keeps only one tag row
-/// with the same tag, kind and sort key.
+/// Returns the expected row that a compaction may have dropped in favour of a stray one, because it keeps only one tag
+/// row with the same tag, kind and sort key.
 fn displaced_by(stray: &IndexRow, expected: &[IndexRow]) -> Option<IndexRow> {
     let identity = |row: &IndexRow| (row.table, Row::of_index_row(row).at_most());
     expected

@@ -1,5 +1,5 @@
-//! A follower *registers* with a row in `esker_event_followers`, so that the writers of other processes wake it. The row
-//! expires unless it is renewed.
+//! A follower *registers* with a row in `esker_event_followers`, so that the writers of other processes wake it. The
+//! row expires unless it is renewed.
 
 use std::time::Duration;
 

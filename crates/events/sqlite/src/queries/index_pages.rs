@@ -1,8 +1,8 @@
 //! Reads one page of an index from the file, newest first.
 //!
-//! The indexes by time and by kind are SQL tables, and the other one is the [tag index](tag_index). Each page is read by
-//! a statement that runs to its end. One prepared statement therefore serves any number of scans, and no scan holds a
-//! cursor while its keys are used.
+//! The indexes by time and by kind are SQL tables, and the other one is the [tag index](tag_index). Each page is read
+//! by a statement that runs to its end. One prepared statement therefore serves any number of scans, and no scan holds
+//! a cursor while its keys are used.
 
 use esker_db_sqlite::{
     Error,

@@ -1,4 +1,5 @@
-//! [`IndexScan`] reads one [`Path`] of an index within a [`Range`], newest first, and yields an [`IndexEntry`] for each row.
+//! [`IndexScan`] reads one [`Path`] of an index within a [`Range`], newest first, and yields an [`IndexEntry`] for each
+//! row.
 //!
 //! It buffers a page of keys at a time, from the cache or from the file (`index_pages.rs`). Newer events have higher
 //! [`Key`]s, so scans go down. A page's *floor* is the key below which the next page begins.
@@ -235,8 +236,8 @@ impl IndexScan {
             .unwrap_or_default()
     }
 
-    /// Consumes the first `rows` entries of [`peek_buffered`](Self::peek_buffered), and returns the entry after them. For 0, that is
-    /// the entry that was returned last.
+    /// Consumes the first `rows` entries of [`peek_buffered`](Self::peek_buffered), and returns the entry after them.
+    /// For 0, that is the entry that was returned last.
     pub(crate) fn skip_buffered(&mut self, rows: usize) -> IndexEntry {
         self.position += rows;
         self.entry(self.position - 1)

@@ -4,8 +4,8 @@
 //! kind of a [`Feed`]. A heap has the next key of each source. Entries with the same sort key come out as one *group*,
 //! which the caller orders by whole ids.
 //!
-//! `planning.rs` turns each filter's plan into sources. Scans of the file wait in a second heap, until the merge reaches
-//! the upper bound of their keys (`pending.rs`).
+//! `planning.rs` turns each filter's plan into sources. Scans of the file wait in a second heap, until the merge
+//! reaches the upper bound of their keys (`pending.rs`).
 //!
 //! The heaps hold each key as [`Key::in_order`] returns it, so that both halves of an index merge by `created_at`.
 

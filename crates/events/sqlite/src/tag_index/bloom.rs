@@ -1,5 +1,5 @@
-//! The Bloom filter of a part's tags, which lets a search skip most segments that lack its tag. This is part of the file
-//! format.
+//! The Bloom filter of a part's tags, which lets a search skip most segments that lack its tag. This is part of the
+//! file format.
 
 /// The bits of a Bloom filter for each tag. With `PROBES`, one absent tag in 50 passes.
 const FILTER_BITS_PER_TAG: usize = 10;

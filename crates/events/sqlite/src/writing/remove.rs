@@ -22,7 +22,8 @@ use crate::{
 };
 
 impl SharedState {
-    /// Removes up to [`SLICE`](super::SLICE) events. Returns how many of them had not already vanished, and the changes.
+    /// Removes up to [`SLICE`](super::SLICE) events. Returns how many of them had not already vanished, and the
+    /// changes.
     pub(crate) fn remove_slice(
         &self,
         savepoint: &mut Savepoint<'_>,

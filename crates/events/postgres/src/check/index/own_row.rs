@@ -1,5 +1,5 @@
-//! An event's *own row* presents the columns of `events` that are derived from its JSON as an [`IndexRow`]. The check can
-//! then compare and repair them like the row of an index.
+//! An event's *own row* presents the columns of `events` that are derived from its JSON as an [`IndexRow`]. The check
+//! can then compare and repair them like the row of an index.
 
 use bytes::Bytes;
 use esker_db_postgres::{Error as DatabaseError, HeldTransaction};

@@ -228,8 +228,8 @@ impl<'p> HeadRead<'p> {
         searches
     }
 
-    /// The end of all heads of [`Search::AllLists`]. If that search was cut off at `depth`, it is the oldest key that was
-    /// found for any path.
+    /// The end of all heads of [`Search::AllLists`]. If that search was cut off at `depth`, it is the oldest key that
+    /// was found for any path.
     fn end_of_lists(&self, row: &Row) -> SortKey {
         let all: BTreeSet<Key> = read_keys(row, column::KEYS).collect();
         all.first()

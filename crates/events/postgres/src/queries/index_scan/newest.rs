@@ -1,8 +1,8 @@
 //! The SQL for the newest rows of a scan.
 //!
-//! With few paths, one pass reads the whole limit from each path, and sorts the rows. With many, the first of two passes
-//! reads two rows of each path, which gives a lower bound for the times in the result. The second reads on only where
-//! both rows are within that bound.
+//! With few paths, one pass reads the whole limit from each path, and sorts the rows. With many, the first of two
+//! passes reads two rows of each path, which gives a lower bound for the times in the result. The second reads on only
+//! where both rows are within that bound.
 
 use super::{EVENTS, IndexScan, Paths, Range, list_rows};
 use crate::parameters::Parameters;
@@ -81,8 +81,8 @@ impl IndexScan {
     }
 }
 
-/// Searches all addresses at once. Most combinations of an author and a `d` value do not exist, so that is twice as fast
-/// as a search for each. `OFFSET 0` keeps the planner from merging the subquery with the outer conditions.
+/// Searches all addresses at once. Most combinations of an author and a `d` value do not exist, so that is twice as
+/// fast as a search for each. `OFFSET 0` keeps the planner from merging the subquery with the outer conditions.
 fn at_addresses(addresses: &[i64], range: Range, limit: &str, parameters: &mut Parameters<'_>) -> String {
     let addresses = parameters.bigints(addresses.to_vec());
     let [time, id_order, since] =

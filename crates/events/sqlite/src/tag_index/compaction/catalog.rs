@@ -1,7 +1,7 @@
 //! The table of segments, `esker_tag_runs`, and the changes that a [`Compactor`] makes to it.
 //!
-//! A segment is created as `Building`, gets its parts, and is published as `Live`. It becomes `Obsolete` when the output
-//! of its merge is published, and its row goes with its last block.
+//! A segment is created as `Building`, gets its parts, and is published as `Live`. It becomes `Obsolete` when the
+//! output of its merge is published, and its row goes with its last block.
 
 use esker_db_sqlite::{
     Error,
