@@ -13,13 +13,13 @@ mod additions;
 mod fetching;
 mod local_set;
 mod paging;
-mod probe;
 mod rechecking;
 mod reconciliation;
 mod recovery;
 mod relay_limits;
 mod result_caps;
 mod steps;
+mod support_test;
 mod task;
 
 use std::{
@@ -32,7 +32,7 @@ use esker_nostr::{EventId, Filter, PublicKey};
 use tokio::time::Instant;
 
 pub(crate) use self::task::{Purpose, Task};
-use self::{probe::Probe, reconciliation::Comparison, relay_limits::RelayLimits};
+use self::{reconciliation::Comparison, relay_limits::RelayLimits, support_test::SupportTest};
 use crate::{
     Direction, Seen, options::Options, outbox::RATE_LIMIT_BACKOFF, state::State, subscription::OVERLAP,
 };
@@ -49,8 +49,8 @@ pub(crate) struct CatchUp {
     pub(crate) possible_gaps: Vec<String>,
     /// The limits of the relay that its answers and refusals have shown.
     limits: RelayLimits,
-    /// The state of the test whether the relay supports reconciliation.
-    probe: Probe,
+    /// The test whether the relay supports reconciliation.
+    support_test: SupportTest,
     /// True if the last step read the first page of a filter that a client has added. Such steps alternate with those
     /// of the current task.
     has_served_addition: bool,
@@ -59,8 +59,8 @@ pub(crate) struct CatchUp {
     handled: Seen,
     /// The last 64 bits of each id that a dry run has listed. A dry run transfers nothing, so it may find
     /// an event again after `handled` has forgotten it.
-    listed: HashSet<[u8; 8]>,
-    /// The back-off that counts the failures since the last progress.
+    dry_run_ids: HashSet<[u8; 8]>,
+    /// The back-off that counts the current step's failures since the last progress.
     attempts: Backoff,
     narrowings: Narrowings,
     /// Applies while the relay limits the rate.
@@ -120,10 +120,17 @@ struct TaskProgress {
     listing: Option<Listing>,
     /// The reconciliation that is under way.
     comparison: Option<Comparison>,
-    /// The tasks that follow this one, once they are known.
-    next: Option<Vec<Task>>,
+    /// The tasks that replace this one when the work above is done. `None` until they are known.
+    successors: Option<Vec<Task>>,
     /// True if the task was given up, so that its end does not reset its count in `Narrowings`.
     has_failed: bool,
+}
+
+impl TaskProgress {
+    /// Returns `true` if events are known to be missing here, and have not arrived yet.
+    fn is_fetching(&self) -> bool {
+        !self.needed.is_empty() || !self.asked.is_empty()
+    }
 }
 
 /// A paged query for the stored events that the relay lacks.
@@ -146,10 +153,10 @@ impl CatchUp {
             owes_upload: false,
             possible_gaps: Vec::new(),
             limits: RelayLimits::default(),
-            probe: Probe::default(),
+            support_test: SupportTest::default(),
             has_served_addition: false,
             handled: Seen::default(),
-            listed: HashSet::new(),
+            dry_run_ids: HashSet::new(),
             attempts: RETRY,
             narrowings: Narrowings::default(),
             rate_backoff: RATE_LIMIT_BACKOFF,
@@ -171,8 +178,8 @@ impl CatchUp {
         };
     }
 
-    /// Begins a pass through all events of the filters.
-    pub(crate) fn begin_pass(&mut self, filters: &[Filter], direction: Direction) {
+    /// Replaces all tasks with a pass through all events of the filters.
+    fn plan_whole_pass(&mut self, filters: &[Filter], direction: Direction) {
         let mut tasks = Vec::new();
         // The stack runs its last task first.
         for filter in filters.iter().rev() {
@@ -191,7 +198,7 @@ impl CatchUp {
         }
 
         self.tasks = tasks;
-        self.listed.clear();
+        self.dry_run_ids.clear();
         self.work = TaskProgress::default();
         self.handled = Seen::default();
         self.owes_upload = false;
@@ -224,7 +231,7 @@ impl CatchUp {
 
     /// Returns `true` if the next step needs free slots in the outbox.
     pub(crate) fn needs_free_slots(&self) -> bool {
-        self.work.needed.is_empty() && self.work.asked.is_empty() && !self.work.pending_uploads.is_empty()
+        !self.work.is_fetching() && !self.work.pending_uploads.is_empty()
     }
 
     /// Returns `true` if downloads are waiting behind the uploads of the current task.
@@ -249,22 +256,24 @@ impl CatchUp {
 }
 
 impl State {
-    /// Begins a pass through all events of the filters, and then through the downloads that go with them.
+    /// Begins a pass through all events of the filters, and then through their withdrawals and the user's
+    /// private messages.
     pub(crate) fn begin_pass(&mut self, options: &Options, direction: Direction) {
         let filters = if options.skips_events {
             &[][..]
         } else {
             &self.filters
         };
-        self.catch_up.begin_pass(filters, direction);
+        self.catch_up.plan_whole_pass(filters, direction);
 
         let user = self.peer.keys.as_ref().filter(|_| options.has_users_key);
-        let mut later = Vec::new();
+        let mut extra_downloads = Vec::new();
         for filter in self.filters.iter().filter(|_| direction.downloads()) {
-            later.extend(options.withdrawal_task(filter));
-            later.extend(user.map_or_default(|user| message_tasks(filter, options, user.public())));
+            extra_downloads.extend(options.withdrawal_task(filter));
+            extra_downloads.extend(user.map_or_default(|user| message_tasks(filter, options, user.public())));
         }
-        self.catch_up.tasks.splice(..0, later);
+        // At the bottom of the stack, they run last.
+        self.catch_up.tasks.splice(..0, extra_downloads);
     }
 
     /// Adds a task for each filter's events since the last contact, if there was one.
@@ -311,7 +320,7 @@ impl State {
                 task.origin.clone_from(&finished.origin);
             }
             // If the relay turns out to support reconciliation after all, the task is repeated with it.
-            self.catch_up.probe.note_finished(finished);
+            self.catch_up.support_test.note_finished(finished);
         }
         self.catch_up.tasks.extend(next);
         self.catch_up_made_progress();
@@ -325,7 +334,7 @@ impl State {
     }
 
     /// Plans to upload the stored events of a filter, except those that the relay is known to have.
-    fn list_stored(&mut self, task: &Task, filter: Filter, except: HashSet<EventId>) {
+    fn plan_uploads(&mut self, task: &Task, filter: Filter, except: HashSet<EventId>) {
         if task.direction.uploads() && !filter.matches_nothing() {
             self.catch_up.work.listing = Some(Listing {
                 query: Query::new([filter]),

@@ -212,7 +212,7 @@ impl Client {
                 .await?;
         }
 
-        if state.follow_probe() {
+        if state.conclude_support_test() {
             // The app may have removed or added filters since the repeated tasks began.
             self.cancel_unwanted_tasks(state);
             self.plan_added_uploads(state);

@@ -169,6 +169,8 @@ enum Failure {
     /// The application that controls the mirror has asked for a new connection. This does not count as a failed
     /// attempt.
     Interrupted,
+    /// The relay is late with its first answer to a reconciliation, so a client reads pages meanwhile (SYNC-15).
+    Overdue,
     /// The relay has refused the request.
     Refused(RelayRefusal),
     /// The store or the output failed.

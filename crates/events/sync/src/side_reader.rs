@@ -107,7 +107,7 @@ impl SideReader {
                 Ok(Err(Failure::Lost(reason))) => reason,
                 Ok(Err(Failure::Final(error))) => error.to_string(),
                 // The request timed out, or was cut short by an `AUTH` challenge or by a request to reconnect.
-                Ok(Err(Failure::Challenged | Failure::Interrupted)) | Err(_) => {
+                Ok(Err(Failure::Challenged | Failure::Interrupted | Failure::Overdue)) | Err(_) => {
                     "it did not answer in time".to_owned()
                 }
             };

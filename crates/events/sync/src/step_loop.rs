@@ -201,7 +201,7 @@ impl Synchronisation<'_> {
                     let until = [
                         next.map(|(_, at)| at),
                         pass_due,
-                        self.state.catch_up.probe_deadline(),
+                        self.state.catch_up.late_answer_deadline(),
                         Some(if saves { now + REPORT_INTERVAL } else { save_due }),
                     ];
                     self.idle(until.into_iter().flatten().min().unwrap_or(now)).await

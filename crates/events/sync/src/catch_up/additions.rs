@@ -63,11 +63,11 @@ impl Synchronisation<'_> {
         let catch_up = &mut self.state.catch_up;
         catch_up.tasks.pop();
         catch_up.handled = handled;
-        // `next` has the tasks for the events beyond the page. It is `None` if the page must be read again.
-        if let Some(rest) = mem::replace(&mut catch_up.work, work).next {
+        // `successors` has the tasks for the events beyond the page. It is `None` if the page must be read again.
+        if let Some(rest) = mem::replace(&mut catch_up.work, work).successors {
             let finished = catch_up.tasks.remove(index);
             catch_up.tasks.splice(index..index, rest);
-            catch_up.probe.note_finished(finished);
+            catch_up.support_test.note_finished(finished);
         }
 
         match read {

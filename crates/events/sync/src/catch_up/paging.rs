@@ -11,7 +11,7 @@ use std::{collections::HashMap, time::Duration};
 use esker_nostr::{Event, EventFields as _, EventId, Filter};
 use tokio::time::Instant;
 
-use super::{RelayAccess, Task, result_caps::ListingMethod};
+use super::{RelayAccess, Task, relay_limits::TimeBounds, result_caps::ListingMethod};
 use crate::{
     Direction, Failure, Synchronisation, narrowing::by_list, peer::ResponsePart, relay_message::Hints,
 };
@@ -38,22 +38,76 @@ struct Page {
     hints: Hints,
 }
 
+impl Page {
+    /// Returns how the relay treats `since` and `until`, given what was `assumed` when this page was requested.
+    fn time_bounds(&self, task: &Task, assumed: TimeBounds) -> TimeBounds {
+        match assumed {
+            // The widened range has brought an event from beyond the task's.
+            TimeBounds::Exclusive if self.has_next_second => TimeBounds::Inclusive,
+            // The relay is known to have an event at `until`.
+            TimeBounds::Unknown if task.has_last_second => {
+                if self.times.values().any(|time| Some(*time) == task.filter.until) {
+                    TimeBounds::Inclusive
+                } else {
+                    TimeBounds::Exclusive
+                }
+            }
+            _ => assumed,
+        }
+    }
+}
+
+/// What is done with the events of a page.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PageUse {
+    /// The new ones are stored, or reported in a dry run.
+    Download,
+    /// Only their ids and times are noted.
+    List,
+}
+
+/// How a page divides its task.
+struct Division {
+    /// The task's filter, for the range of time that the page settles.
+    settled: Filter,
+    /// The tasks for the rest.
+    successors: Vec<Task>,
+}
+
+impl Division {
+    fn all_settled(task: &Task) -> Self {
+        Self {
+            settled: task.filter.clone(),
+            successors: Vec::new(),
+        }
+    }
+}
+
 impl Synchronisation<'_> {
     /// Reads the newest page of the current task, and plans what follows: uploads for the settled range, and tasks for
     /// the rest.
     ///
-    /// The tasks in `work.next` will replace this one. If it returns without setting them, the same task is read again.
+    /// If it returns without setting the task's successors, the same task is read again.
     pub(super) async fn read_page(&mut self, task: &Task) -> Result<(), Failure> {
         let began = Instant::now();
         let filter = &task.filter;
         let size = task.page_size.unwrap_or(self.state.catch_up.limits.page_size);
         let limit = filter.limit.map_or(size, |limit| limit.min(size));
-        let page = self.page(filter, limit, task.direction.downloads()).await?;
+        let page_use = if task.direction.downloads() {
+            PageUse::Download
+        } else {
+            PageUse::List
+        };
+        let page = self.request_page(filter, limit, page_use).await?;
 
         self.state.catch_up.paging_time += began.elapsed().max(PAGE_TIME);
         self.state.catch_up.has_paged = true;
         self.state.catch_up.limits.recover_page_size();
-        if self.learn_bounds(task, &page) {
+        let was_exclusive = self.state.catch_up.limits.time_bounds == TimeBounds::Exclusive;
+        let bounds = page.time_bounds(task, self.state.catch_up.limits.time_bounds);
+        self.state.catch_up.limits.time_bounds = bounds;
+        if was_exclusive != (bounds == TimeBounds::Exclusive) {
+            // The page was requested with the wrong range.
             return Ok(());
         }
 
@@ -77,11 +131,11 @@ impl Synchronisation<'_> {
             .min()
             .filter(|_| !page.hints.is_finished && !has_enough);
 
-        let (settled, next) = match oldest {
-            None => (filter.clone(), Vec::new()),
+        let Division { settled, successors } = match oldest {
+            None => Division::all_settled(task),
             Some(_) if filter.search.is_some() => {
                 self.note_possible_gap("a search returns only the best matches, so others may be missing");
-                (filter.clone(), Vec::new())
+                Division::all_settled(task)
             }
             Some(second) if filter.until == Some(second) => {
                 // The whole page is from the task's last second, so a task up to that second would get the same page.
@@ -93,33 +147,31 @@ impl Synchronisation<'_> {
                     }
                     return Ok(());
                 }
-                (
-                    filter.clone().since(second),
-                    self.after_second(task, second, page.times.len(), size).await?,
-                )
+                Division {
+                    settled: filter.clone().since(second),
+                    successors: self.after_second(task, second, &page, size).await?,
+                }
             }
             Some(oldest) => self.after_page(task, oldest, &page),
         };
 
-        // The relay lacks every stored event in the settled range that was not on the page. If the task uploads,
-        // `list_stored` plans to upload those events.
+        // The relay lacks every stored event in the settled range that was not on the page.
         self.state
-            .list_stored(task, settled, page.times.into_keys().collect());
-        self.state.catch_up.work.next = Some(next);
+            .plan_uploads(task, settled, page.times.into_keys().collect());
+        self.state.catch_up.work.successors = Some(successors);
         Ok(())
     }
 
-    /// Returns the range that a page settles, and the tasks for the rest. `oldest` is the page's oldest second, which
-    /// may have more events and is therefore read again.
-    fn after_page(&mut self, task: &Task, oldest: i64, page: &Page) -> (Filter, Vec<Task>) {
+    /// Divides a task at `oldest`, the page's oldest second, which may have more events and is therefore read again.
+    fn after_page(&mut self, task: &Task, oldest: i64, page: &Page) -> Division {
         let mut older = task.filter.clone().until(oldest);
         // The events of the second `oldest` will come again, so only the newer ones use up the limit.
         older.limit = older
             .limit
             .map(|limit| limit - page.times.values().filter(|time| **time > oldest).count() as u64);
         let mut settled = task.filter.clone().since(oldest + 1);
-        let mut next = vec![Task {
-            // The relay is known to have an event at the new `until`, which `learn_bounds` relies on.
+        let mut successors = vec![Task {
+            // The relay is known to have an event at the new `until`, which `Page::time_bounds` relies on.
             has_last_second: true,
             ..task.with(older)
         }];
@@ -137,13 +189,13 @@ impl Synchronisation<'_> {
                 .unwrap_or(oldest)
                 .max(oldest + 1);
             settled.until = Some(newest - 1);
-            next.push(task.with(task.filter.clone().since(newest)));
+            successors.push(task.with(task.filter.clone().since(newest)));
         }
-        (settled, next)
+        Division { settled, successors }
     }
 
     /// Returns the tasks that follow a page whose events are all from `second`, the last second of its task. The page
-    /// had `events` events, for a limit of `asked`.
+    /// was requested with a limit of `asked`.
     ///
     /// One task covers the earlier seconds. If `second` may have more events, two more tasks read it again with
     /// narrower filters. Each has half of the filter's longest list, such as its authors.
@@ -151,9 +203,10 @@ impl Synchronisation<'_> {
         &mut self,
         task: &Task,
         second: i64,
-        events: usize,
+        page: &Page,
         asked: u64,
     ) -> Result<Vec<Task>, Failure> {
+        let events = page.times.len();
         let mut older = task.filter.clone().until(second - 1);
         older.limit = older.limit.map(|limit| limit - events as u64);
         let mut next = vec![task.with(older)];
@@ -183,31 +236,20 @@ impl Synchronisation<'_> {
         Ok(next)
     }
 
-    /// Learns whether the relay treats `since` and `until` as exclusive, as old relays do. Returns `true` if
-    /// the page must be read again.
-    fn learn_bounds(&mut self, task: &Task, page: &Page) -> bool {
-        let excludes = &mut self.state.catch_up.limits.has_exclusive_bounds;
-        let before = excludes.unwrap_or(false);
-        // `excludes` is `None` until it is known. While it is true, `page` widens each range by a second, and an event
-        // after `until` then shows that the bounds are inclusive after all. While it is unknown, a task with a known
-        // event at `until` decides: if the page lacks that second, the bounds are exclusive.
-        if page.has_next_second && before {
-            *excludes = Some(false);
-        } else if task.has_last_second && excludes.is_none() {
-            *excludes = Some(!page.times.values().any(|time| Some(*time) == task.filter.until));
-        }
-        excludes.unwrap_or(false) != before
-    }
-
     /// The number of events that the relay returns for a filter, up to a limit.
     pub(super) async fn size_of_page(&mut self, filter: &Filter, limit: u64) -> Result<usize, Failure> {
-        Ok(self.page(filter, limit, false).await?.times.len())
+        Ok(self.request_page(filter, limit, PageUse::List).await?.times.len())
     }
 
-    /// Requests one page. With `takes_events`, its new events are stored, or reported in a dry run.
-    async fn page(&mut self, filter: &Filter, limit: u64, takes_events: bool) -> Result<Page, Failure> {
+    async fn request_page(
+        &mut self,
+        filter: &Filter,
+        limit: u64,
+        page_use: PageUse,
+    ) -> Result<Page, Failure> {
+        let downloads = page_use == PageUse::Download;
         // For a relay with exclusive bounds, the range is widened by a second at each end.
-        let slack = i64::from(self.state.catch_up.limits.has_exclusive_bounds == Some(true));
+        let slack = i64::from(self.state.catch_up.limits.time_bounds == TimeBounds::Exclusive);
         let asked = Filter {
             since: filter
                 .since
@@ -231,7 +273,7 @@ impl Synchronisation<'_> {
             };
             let Ok(event) = Event::parse(&json) else {
                 page.unexpected += 1;
-                if takes_events {
+                if downloads {
                     self.count_invalid(&json);
                 }
                 continue;
@@ -248,7 +290,7 @@ impl Synchronisation<'_> {
             page.is_unordered |= time > last;
             last = time;
             page.times.insert(id, time);
-            if takes_events
+            if downloads
                 && !self.options.is_dry_run
                 && filter.matches(&event)
                 && self.state.catch_up.handled.add(id)
@@ -259,11 +301,12 @@ impl Synchronisation<'_> {
         }
 
         // In a dry run, this only reports the events that the store lacks.
-        if takes_events && self.options.is_dry_run {
+        if downloads && self.options.is_dry_run {
             self.queue_downloads(page.times.keys().copied().collect()).await?;
         }
 
-        if !self.is_fetching_extra() {
+        // A relay that serves only withdrawals still refuses what the caller has asked for.
+        if !self.is_fetching_extra_withdrawals() {
             self.state.catch_up.access = RelayAccess::Served;
         }
         self.state

@@ -12,7 +12,7 @@ use std::{collections::HashSet, mem::take};
 
 use esker_nostr::EventId;
 
-use super::Task;
+use super::{Task, reconciliation::Stage};
 use crate::{Failure, Synchronisation};
 
 /// The most unsent events of a task that are remembered for the check.
@@ -70,7 +70,7 @@ impl Synchronisation<'_> {
             match answer.message {
                 _ if unsent.is_empty() => break,
                 Some(message) => {
-                    let message = self.exchange_messages(id, None, &message).await?;
+                    let message = self.exchange_messages(id, Stage::Open, &message).await?;
                     step = self.reconcile_step(task, Some(message));
                 }
                 // The reconciliation has ended. The events left in `unsent` were removed, unless the set was capped.

@@ -11,7 +11,7 @@ use std::{collections::HashSet, time::Duration};
 
 use esker_events_api::Reconcile;
 use esker_nostr::{
-    Canonical, EventFields as _, EventId, Filter, hex,
+    Canonical, EventFields as _, Filter, hex,
     negentropy::{self, Oldest, Role, Set, Step},
 };
 use tokio::time::timeout;
@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use super::{
     CatchUp, Purpose, RelayAccess, Task,
     local_set::{LocalSet, protocol_failure},
+    relay_limits::Support,
     result_caps::ListingMethod,
 };
 use crate::{
@@ -44,16 +45,25 @@ pub(super) struct Comparison {
     message: Vec<u8>,
     /// The consecutive answers that have revealed no new difference.
     fruitless_rounds: u32,
-    /// The tasks for the rest of the task's range, which become `work.next` when the comparison ends.
-    next: Vec<Task>,
+    /// The tasks for the time that is not compared. They replace the current task when the comparison ends.
+    successors: Vec<Task>,
+}
+
+/// Whether the relay knows a reconciliation yet, which decides how its next message is sent.
+#[derive(Clone, Copy)]
+pub(super) enum Stage<'f> {
+    /// The message goes into a `NEG-OPEN` with this filter.
+    Unopened(&'f Filter),
+    /// The message goes into a `NEG-MSG`.
+    Open,
 }
 
 impl CatchUp {
     /// Returns `true` if a task is done by reconciliation. With a limit or a search, the two sides would
     /// choose different events.
     pub(super) fn reconciles(&self, task: &Task) -> bool {
-        self.limits.reconciles != Some(false)
-            && !self.probe.is_overdue()
+        self.limits.reconciliation != Support::Unsupported
+            && !self.support_test.is_overdue()
             && !task.by_pages
             && task.purpose == Purpose::Events
             && task.filter.limit.is_none()
@@ -77,13 +87,9 @@ impl Synchronisation<'_> {
         let begun = self.begin_comparison_as(&id, task).await;
         // Close the subscription if no comparison uses it, but only at a relay that is known to understand `NEG-CLOSE`.
         if self.state.catch_up.work.comparison.is_none()
-            && self.state.catch_up.limits.reconciles == Some(true)
+            && self.state.catch_up.limits.reconciliation == Support::Supported
         {
             self.state.peer.close_later("NEG-CLOSE", &id);
-        }
-        // An overdue answer is not a refusal. The task stays, and the next step reads a page of it.
-        if self.state.catch_up.probe.is_overdue() {
-            return Ok(());
         }
         begun
     }
@@ -91,16 +97,17 @@ impl Synchronisation<'_> {
     /// Opens a reconciliation, and finds the oldest events in the relay's set.
     pub(super) async fn open_at_oldest(&mut self, id: &str, filter: &Filter) -> Result<Oldest, Failure> {
         let mut oldest = Oldest::default();
-        let mut opening = Some(filter);
+        let mut stage = Stage::Unopened(filter);
         while let Some(message) = oldest.message() {
-            let answer = self.exchange_messages(id, opening.take(), &message).await?;
+            let answer = self.exchange_messages(id, stage, &message).await?;
+            stage = Stage::Open;
             oldest.take(&answer).map_err(|error| protocol_failure(&error))?;
         }
         Ok(oldest)
     }
 
-    /// Does the work of `begin_comparison` under the subscription `id`. It sets `work.comparison`, or `work.next`
-    /// if nothing is left to compare.
+    /// Does the work of `begin_comparison` under the subscription `id`. It starts a [`Comparison`], or sets the
+    /// task's successors at once if there is nothing to compare.
     async fn begin_comparison_as(&mut self, id: &str, task: &Task) -> Result<(), Failure> {
         let oldest = self.open_at_oldest(id, &task.filter).await?;
         // The largest set so far shows that the relay's cap is at least that high.
@@ -108,36 +115,19 @@ impl Synchronisation<'_> {
             .catch_up
             .limits
             .note_size(ListingMethod::Reconciliation, oldest.at_least());
-        // The relay has no match, so it lacks all stored ones. `list_stored` plans their upload, if the task uploads.
+        // The relay has no match, so it lacks all stored ones.
         if oldest.ids().is_empty() {
-            self.state.list_stored(task, task.filter.clone(), HashSet::new());
-            self.state.catch_up.work.next = Some(Vec::new());
+            self.state.plan_uploads(task, task.filter.clone(), HashSet::new());
+            self.state.catch_up.work.successors = Some(Vec::new());
             return Ok(());
         }
 
-        // The relay may have capped its set, so only the time back to its oldest event is compared. The next
-        // task repeats that second, in case the cap fell inside it.
+        // The relay may have capped its set, so only the time back to its oldest event is compared.
         let mut range = task.filter.clone();
-        let mut next = Vec::new();
+        let mut successors = Vec::new();
         if let Some(time) = self.time_of_oldest(task, &oldest).await? {
             range.since = Some(time);
-            if range.until == Some(time) {
-                // The whole set lies in the task's last second, so repeating that second would make no progress. The
-                // next task ends before it. If the cap may have cut that second short, it is also read by pages.
-                next.push(task.with(task.filter.clone().until(time - 1)));
-                if task.direction.downloads()
-                    && !self
-                        .has_whole_second(&range, oldest.size(), ListingMethod::Reconciliation)
-                        .await?
-                {
-                    next.push(Task {
-                        by_pages: true,
-                        ..Task::new(range.clone(), Direction::Down)
-                    });
-                }
-            } else {
-                next.push(task.with(task.filter.clone().until(time)));
-            }
+            successors = self.tasks_before(task, time, &oldest).await?;
         }
 
         let step = self.reconcile_step(task, None);
@@ -149,12 +139,36 @@ impl Synchronisation<'_> {
                     local,
                     message,
                     fruitless_rounds: 0,
-                    next,
+                    successors,
                 });
             }
-            None => self.state.catch_up.work.next = Some(next),
+            None => self.state.catch_up.work.successors = Some(successors),
         }
         Ok(())
+    }
+
+    /// Returns the tasks for the events that a cap may have kept out of the relay's set, which begins at `time`.
+    async fn tasks_before(&mut self, task: &Task, time: i64, oldest: &Oldest) -> Result<Vec<Task>, Failure> {
+        if task.filter.until != Some(time) {
+            // The next task repeats that second, in case the cap fell inside it.
+            return Ok(vec![task.with(task.filter.clone().until(time))]);
+        }
+
+        // The whole set lies in the task's last second, so repeating that second would make no progress. The next task
+        // ends before it. If the cap may have cut that second short, it is also read by pages.
+        let mut tasks = vec![task.with(task.filter.clone().until(time - 1))];
+        let second = task.filter.clone().since(time);
+        if task.direction.downloads()
+            && !self
+                .has_whole_second(&second, oldest.size(), ListingMethod::Reconciliation)
+                .await?
+        {
+            tasks.push(Task {
+                by_pages: true,
+                ..Task::new(second, Direction::Down)
+            });
+        }
+        Ok(tasks)
     }
 
     /// The stored events that a reconciliation shows to the relay, without the kinds that are excluded.
@@ -184,7 +198,8 @@ impl Synchronisation<'_> {
 
         // Otherwise fetch that event from the relay. The relay may list events that it does not send, so the other ids
         // are tried if the first fails.
-        for ids in <[&[EventId]; 2]>::from(ids.split_at(1)) {
+        let (first, others) = ids.split_at(1);
+        for ids in [first, others] {
             if time.is_none() {
                 time = self.times_at_relay(task, ids).await?.into_values().min();
             }
@@ -218,7 +233,7 @@ impl Synchronisation<'_> {
         };
         let id = comparison.id.clone();
         let message = comparison.message.clone();
-        let message = self.exchange_messages(&id, None, &message).await?;
+        let message = self.exchange_messages(&id, Stage::Open, &message).await?;
 
         let step = self.reconcile_step(task, Some(message));
         let Some(comparison) = &mut self.state.catch_up.work.comparison else {
@@ -227,8 +242,8 @@ impl Synchronisation<'_> {
         let answer = comparison.local.answer(&*self.store, step).await?;
 
         // A faulty relay could otherwise keep the reconciliation going forever.
-        let is_news = |id| !self.state.catch_up.handled.has(id);
-        let is_fruitful = answer.need.iter().chain(&answer.have).copied().any(is_news);
+        let is_new = |id| !self.state.catch_up.handled.has(id);
+        let is_fruitful = answer.need.iter().chain(&answer.have).copied().any(is_new);
         comparison.fruitless_rounds = if is_fruitful {
             0
         } else {
@@ -244,7 +259,7 @@ impl Synchronisation<'_> {
         match answer.message {
             Some(message) => comparison.message = message,
             None => {
-                self.state.catch_up.work.next = Some(std::mem::take(&mut comparison.next));
+                self.state.catch_up.work.successors = Some(std::mem::take(&mut comparison.successors));
                 self.state.end_comparison();
             }
         }
@@ -264,7 +279,7 @@ impl Synchronisation<'_> {
         // Against an empty set, the relay lists all its ids.
         let empty = Set::of_items(Vec::new());
         let mut step = empty.begin(negentropy::MESSAGE_MIN);
-        let mut opening = Some(filter);
+        let mut stage = Stage::Unopened(filter);
         let mut size = 0;
 
         let counted = async {
@@ -274,7 +289,8 @@ impl Synchronisation<'_> {
                 let Some(message) = answer.message.as_ref().filter(|_| size <= most) else {
                     break;
                 };
-                let message = self.exchange_messages(&id, opening.take(), message).await?;
+                let message = self.exchange_messages(&id, stage, message).await?;
+                stage = Stage::Open;
                 step = empty
                     .answer(Role::Initiator, &message, negentropy::MESSAGE_MIN)
                     .map_err(|error| protocol_failure(&error))?;
@@ -287,45 +303,38 @@ impl Synchronisation<'_> {
         counted
     }
 
-    /// Sends a message of a reconciliation, and returns the relay's answer. `opening` is the filter for the first
-    /// message, and `None` for later ones.
+    /// Sends a message of a reconciliation, and returns the relay's answer.
     pub(super) async fn exchange_messages(
         &mut self,
         id: &str,
-        opening: Option<&Filter>,
+        stage: Stage<'_>,
         message: &[u8],
     ) -> Result<Vec<u8>, Failure> {
         let message = hex::encode(message);
-        let message = match opening {
-            Some(filter) => format!(r#"["NEG-OPEN","{id}",{filter},"{message}"]"#),
-            None => format!(r#"["NEG-MSG","{id}","{message}"]"#),
+        let message = match stage {
+            Stage::Unopened(filter) => format!(r#"["NEG-OPEN","{id}",{filter},"{message}"]"#),
+            Stage::Open => format!(r#"["NEG-MSG","{id}","{message}"]"#),
         };
         self.state.peer.send(vec![message]).await?;
 
         // Until the relay has answered any reconciliation, silence counts as a refusal.
-        let refusal_timeout = self
-            .state
-            .catch_up
-            .limits
-            .reconciles
-            .is_none()
-            .then_some(FIRST_ANSWER_TIMEOUT);
+        let is_first = self.state.catch_up.limits.reconciliation == Support::Unknown;
+        let refusal_timeout = is_first.then_some(FIRST_ANSWER_TIMEOUT);
         let belongs = |answer: &RelayMessage| {
             answer.request() == Some(id)
                 && matches!(answer, RelayMessage::NegMsg(..) | RelayMessage::Closed(..))
         };
-        // Only a client's probe can become overdue. `leave_unanswered` ends this step, and keeps watching for the
-        // answer.
         let overdue_after = self.state.catch_up.overdue_after(&self.mode);
         let Ok(answer) = timeout(overdue_after, self.state.peer.answer(refusal_timeout, belongs)).await
         else {
-            return Err(self.state.leave_unanswered(id));
+            self.state.leave_unanswered(id);
+            return Err(Failure::Overdue);
         };
         let RelayMessage::NegMsg(_, message) = answer? else {
             unreachable!("no other answer belongs to a reconciliation")
         };
         // The answer proves that the relay reconciles, and that it has served at least one request.
-        self.state.catch_up.limits.reconciles = Some(true);
+        self.state.catch_up.limits.reconciliation = Support::Supported;
         self.state.catch_up.access = RelayAccess::Served;
 
         let message = hex::decode_all(&message.to_ascii_lowercase());

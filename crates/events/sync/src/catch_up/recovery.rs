@@ -9,13 +9,16 @@ use std::collections::HashSet;
 use esker_nostr::negentropy::MESSAGE_MIN;
 use tokio::time::Instant;
 
-use super::{CatchUp, RelayAccess, Task, TaskProgress, paging::PAGE_MAX, relay_limits::DEFAULT_PAGE_SIZE};
+use super::{
+    CatchUp, RelayAccess, Task, TaskProgress,
+    paging::PAGE_MAX,
+    relay_limits::{DEFAULT_PAGE_SIZE, Support},
+};
 use crate::{
     Failure, Seen, Synchronisation,
     mode::Mode,
     narrowing::narrow,
     refusal::{RefusalCause, RelayRefusal},
-    state::State,
 };
 
 /// The attempts of a step that makes no progress. They are enough to shrink a page to one event.
@@ -25,85 +28,124 @@ pub(super) const RECONCILIATION_ATTEMPTS: u32 = 3;
 /// The number of consecutive refusals after which filters are no longer narrowed. This leaves room to spare, since
 /// about 40 bisections reduce any range of time to one second.
 const MAX_NARROWINGS: u32 = 80;
+
+/// The kind of request that a step was making when it failed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FailedRequest {
+    /// A `REQ` for the ids that a reconciliation has found. Its failure leaves that reconciliation valid.
+    Fetch,
+    /// One of the requests that begin a reconciliation.
+    Opening,
+    /// A message of a reconciliation that is under way.
+    Round,
+    Page,
+}
+
+impl FailedRequest {
+    fn is_reconciliation(self) -> bool {
+        matches!(self, Self::Opening | Self::Round)
+    }
+
+    fn max_attempts(self) -> u32 {
+        if self.is_reconciliation() {
+            RECONCILIATION_ATTEMPTS
+        } else {
+            ATTEMPTS
+        }
+    }
+
+    /// Returns `true` if a refusal is about a size that `shrink` can reduce. Returns `false` if its words point to the
+    /// filter's own conditions, which only narrowing can reduce.
+    fn is_too_large(self, refusal: &RelayRefusal) -> bool {
+        refusal.cause == RefusalCause::Size
+            && match self {
+                Self::Fetch | Self::Round => !refusal.mentions(&["kind", "author"]),
+                Self::Opening => false,
+                Self::Page => {
+                    refusal.mentions(&["limit", "result"])
+                        && !refusal.mentions(&["author", "kind", "ids", "tag", "values", "message"])
+                }
+            }
+    }
+}
+
+/// The reason for making a request smaller.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ShrinkCause {
+    /// The relay has refused its size. A page's limit is then halved for the rest of the pass.
+    Refusal,
+    /// The relay has hung up. A page's limit is then quartered, but grows again with each page that arrives.
+    LostConnection,
+}
+
 impl CatchUp {
     /// Forgets the limits and possible gaps of the last pass, because the relay may have changed. After an
     /// interrupted pass, a failed reconciliation is not retried, since it may have made the relay hang up.
     pub(crate) fn start_over(&mut self, was_interrupted: bool) {
         let mut limits = self.limits.renewed();
-        limits.reconciles = self
-            .limits
-            .reconciles
-            .filter(|reconciles| was_interrupted && !reconciles);
+        if was_interrupted && self.limits.reconciliation == Support::Unsupported {
+            limits.reconciliation = Support::Unsupported;
+        }
         *self = Self {
             // A pause that the relay has caused still applies.
             not_before: self.not_before,
-            // The probe tests whether the relay reconciles. It starts again, and remembers only if the relay is slow.
-            probe: self.probe.renewed(),
+            support_test: self.support_test.renewed(),
             limits,
             ..Self::new()
         };
     }
 
-    /// Makes the next request smaller, and returns whether that was possible.
-    ///
-    /// `is_limit` is true if the relay has refused the `limit` of a page. That limit is then halved for the rest of the
-    /// pass. After a lost connection, it is quartered, but grows again with each page that arrives.
-    fn shrink(&mut self, task: &Task, is_fetching: bool, is_limit: bool) -> bool {
-        let reconciles = self.reconciles(task);
-        let is_comparing = self.work.comparison.is_some();
-        let limits = &mut self.limits;
-
-        if is_fetching {
-            // Ask for half as many ids.
-            let before = limits.ids_per_request.min(self.work.asked.len());
-            if before > 1 {
-                limits.ids_per_request = before / 2;
-            }
-            before > 1
-        } else if is_comparing {
-            let before = limits.message_bytes;
-            limits.message_bytes = (before / 4).max(MESSAGE_MIN);
-            limits.message_bytes < before
-        } else if reconciles {
-            // The opening message of a reconciliation has nothing to shrink.
-            false
+    /// Classifies the failure of a step. `was_fetching` describes the task's progress before that step.
+    pub(super) fn failed_request(&self, task: &Task, was_fetching: bool) -> FailedRequest {
+        if was_fetching {
+            FailedRequest::Fetch
+        } else if self.work.comparison.is_some() {
+            FailedRequest::Round
+        } else if self.reconciles(task) {
+            FailedRequest::Opening
         } else {
-            let before = task.page_size.unwrap_or(limits.page_size);
-            limits.page_size = limits.page_size.min(before / if is_limit { 2 } else { 4 }).max(1);
-            if is_limit && before == 1 {
-                // The relay has refused even a limit of 1, so the limit was not the reason.
-                limits.page_size = DEFAULT_PAGE_SIZE;
-                limits.page_max = PAGE_MAX;
-            } else if is_limit || task.page_size.is_some() {
-                // Lower the upper bound too, so that neither growth nor a raised limit repeats the failure.
-                limits.page_max = (before / 2).max(1);
-                if let Some(current) = self.tasks.last_mut() {
-                    current.page_size = None;
+            FailedRequest::Page
+        }
+    }
+
+    /// Makes the next request smaller, and returns whether that was possible.
+    fn shrink(&mut self, task: &Task, request: FailedRequest, cause: ShrinkCause) -> bool {
+        let limits = &mut self.limits;
+        match request {
+            FailedRequest::Fetch => {
+                let before = limits.ids_per_request.min(self.work.asked.len());
+                if before > 1 {
+                    limits.ids_per_request = before / 2;
                 }
+                before > 1
             }
-            before > 1
+            FailedRequest::Opening => false,
+            FailedRequest::Round => {
+                let before = limits.message_bytes;
+                limits.message_bytes = (before / 4).max(MESSAGE_MIN);
+                limits.message_bytes < before
+            }
+            FailedRequest::Page => {
+                let is_refused = cause == ShrinkCause::Refusal;
+                let before = task.page_size.unwrap_or(limits.page_size);
+                limits.page_size = limits
+                    .page_size
+                    .min(before / if is_refused { 2 } else { 4 })
+                    .max(1);
+                if is_refused && before == 1 {
+                    // The relay has refused even a limit of 1, so the limit was not the reason.
+                    limits.page_size = DEFAULT_PAGE_SIZE;
+                    limits.page_max = PAGE_MAX;
+                } else if is_refused || task.page_size.is_some() {
+                    // Lower the upper bound too, so that neither growth nor a raised limit repeats the failure.
+                    limits.page_max = (before / 2).max(1);
+                    if let Some(current) = self.tasks.last_mut() {
+                        current.page_size = None;
+                    }
+                }
+                before > 1
+            }
         }
-    }
-}
-
-impl State {
-    /// Ends the reconciliation, unless only a fetch has failed, which leaves it valid.
-    fn end_comparison_unless(&mut self, is_fetching: bool) {
-        if !is_fetching {
-            self.end_comparison();
-        }
-    }
-
-    /// Returns `true` if a refusal for size is about a size that `shrink` can reduce: the number of ids in a fetch, the
-    /// size of a reconciliation's message, or the limit of a page. Returns `false` if the words of the refusal point to
-    /// the filter's own conditions, which only narrowing can reduce.
-    fn blames_request(&self, task: &Task, is_fetching: bool, refusal: &RelayRefusal) -> bool {
-        if is_fetching || self.catch_up.work.comparison.is_some() {
-            return !refusal.mentions(&["kind", "author"]);
-        }
-        !self.catch_up.reconciles(task)
-            && refusal.mentions(&["limit", "result"])
-            && !refusal.mentions(&["author", "kind", "ids", "tag", "values", "message"])
     }
 }
 
@@ -116,39 +158,31 @@ impl Synchronisation<'_> {
     pub(super) async fn recover(
         &mut self,
         task: &Task,
-        is_fetching: bool,
+        request: FailedRequest,
         failure: Failure,
     ) -> Result<(), Failure> {
-        let is_reconciling = !is_fetching && self.state.catch_up.reconciles(task);
-        let most = if is_reconciling {
-            RECONCILIATION_ATTEMPTS
-        } else {
-            ATTEMPTS
-        };
         let mut refusal = match failure {
             Failure::Refused(refusal) => refusal,
             Failure::Lost(reason) => {
-                self.recover_from_loss(task, is_fetching, most, &reason);
+                self.recover_from_loss(task, request, &reason);
                 return Err(Failure::Lost(reason));
             }
             other => return Err(other),
         };
         tracing::debug!(reason = refusal.text, "the relay refused a request");
 
-        // A request that was too large is repeated with a smaller size, which uses no attempt.
-        let was_under_way = self.state.catch_up.work.comparison.is_some();
-        if refusal.cause == RefusalCause::Size && self.state.blames_request(task, is_fetching, &refusal) {
-            let is_limit = !is_fetching && !was_under_way;
-            if self.state.catch_up.shrink(task, is_fetching, is_limit) {
-                self.state.end_comparison_unless(is_fetching);
-                return Ok(());
-            }
+        if request != FailedRequest::Fetch {
+            self.state.end_comparison();
         }
-        self.state.end_comparison_unless(is_fetching);
+
+        // A request that was too large is repeated with a smaller size, which uses no attempt.
+        if request.is_too_large(&refusal) && self.state.catch_up.shrink(task, request, ShrinkCause::Refusal) {
+            return Ok(());
+        }
 
         // Only one reconciliation is ever open, so a relay that complains of their number allows none. A
         // persistent rate limit may not apply to pages. In both cases, paging is better than waiting.
-        if is_reconciling
+        if request.is_reconciliation()
             && refusal.cause == RefusalCause::Rate
             && (refusal.mentions(&["reconciliations"])
                 || self.state.catch_up.rate_backoff.taken() >= ATTEMPTS)
@@ -173,7 +207,8 @@ impl Synchronisation<'_> {
         // Any other refusal uses an attempt. `pause` counts it and returns the back-off's next delay, without waiting.
         let pause = self.state.catch_up.attempts.pause();
         let attempts = self.state.catch_up.attempts.taken();
-        if refusal.cause == RefusalCause::Auth && attempts < most && self.authenticate().await? {
+        let has_attempts_left = attempts < request.max_attempts();
+        if refusal.cause == RefusalCause::Auth && has_attempts_left && self.authenticate().await? {
             return Ok(());
         }
         // A `NOTICE` may be about something else, so it counts as a refusal only when it comes again.
@@ -181,7 +216,9 @@ impl Synchronisation<'_> {
             return Ok(());
         }
         // A transient refusal is retried after a pause, but a `NOTICE` only up to the second attempt.
-        if refusal.cause == RefusalCause::Transient && attempts < most && !(refusal.is_notice && attempts > 2)
+        if refusal.cause == RefusalCause::Transient
+            && has_attempts_left
+            && !(refusal.is_notice && attempts > 2)
         {
             self.state.catch_up.not_before = Instant::now() + pause;
             return Ok(());
@@ -190,37 +227,33 @@ impl Synchronisation<'_> {
         // Retrying will not help. For the user's sake, `explain` adds to the text how authentication went.
         self.state.status.needs_key |= refusal.asks_for_key();
         refusal.text = self.state.peer.explain(&refusal);
-        self.give_up(task, is_fetching, &refusal);
+        self.give_up(task, request, &refusal);
         Ok(())
     }
 
     /// Handles a lost connection. Some relays hang up instead of refusing, so this shrinks the next request if the last
-    /// one may have been the cause. It gives the task up after `most` attempts, or sooner if the request was probably
+    /// one may have been the cause. It gives the task up after its last attempt, or sooner if the request was probably
     /// too large.
-    fn recover_from_loss(&mut self, task: &Task, is_fetching: bool, most: u32, reason: &str) {
-        // True if the request was larger than any that the relay has answered. Unless it was a fetch or part of a
-        // running reconciliation, its size comes from the filter.
+    fn recover_from_loss(&mut self, task: &Task, request: FailedRequest, reason: &str) {
         let is_too_large = self.state.peer.may_be_too_large();
-        if is_too_large
-            && self.mode.is_continuous()
-            && !is_fetching
-            && self.state.catch_up.work.comparison.is_none()
-        {
+        let is_size_from_filter = matches!(request, FailedRequest::Opening | FailedRequest::Page);
+        if is_too_large && self.mode.is_continuous() && is_size_from_filter {
             self.state.catch_up.limits.note_hang_up(&task.filter);
         }
 
         // A page shrinks even if its request was small, because the answer may have been too large.
-        let is_paging = !is_fetching && !self.state.catch_up.reconciles(task);
-        if is_too_large || is_paging {
-            self.state.catch_up.shrink(task, is_fetching, false);
+        if is_too_large || request == FailedRequest::Page {
+            self.state
+                .catch_up
+                .shrink(task, request, ShrinkCause::LostConnection);
         }
 
         // This call only counts the attempt.
         self.state.catch_up.attempts.pause();
-        let max_attempts = if is_too_large && !is_fetching {
+        let max_attempts = if is_too_large && request != FailedRequest::Fetch {
             RECONCILIATION_ATTEMPTS
         } else {
-            most
+            request.max_attempts()
         };
         if self.state.catch_up.attempts.taken() >= max_attempts {
             let cause = if is_too_large {
@@ -228,7 +261,7 @@ impl Synchronisation<'_> {
             } else {
                 RefusalCause::Permanent
             };
-            self.give_up(task, is_fetching, &RelayRefusal::own(cause, reason));
+            self.give_up(task, request, &RelayRefusal::own(cause, reason));
         }
     }
 
@@ -237,24 +270,23 @@ impl Synchronisation<'_> {
     /// 1. Replace it with tasks for narrower filters.
     /// 2. If it reconciles, read it by pages instead.
     /// 3. Abandon its downloads, and note a possible gap.
-    fn give_up(&mut self, task: &Task, is_fetching: bool, refusal: &RelayRefusal) {
-        let reason = &refusal.text;
+    fn give_up(&mut self, task: &Task, request: FailedRequest, refusal: &RelayRefusal) {
         let reconciles = self.state.catch_up.reconciles(task);
 
         // The events that were found but not transferred are dropped with the task. `handled` keeps a pass from queuing
         // an event twice, so it is cleared to let later tasks find them again.
-        if !self.state.catch_up.work.needed.is_empty()
-            || !self.state.catch_up.work.asked.is_empty()
-            || !self.state.catch_up.work.pending_uploads.is_empty()
-        {
+        let work = &self.state.catch_up.work;
+        if work.is_fetching() || !work.pending_uploads.is_empty() {
             self.state.catch_up.handled = Seen::default();
         }
 
         let narrowed = narrow(&task.filter, refusal, Some(self.options.clock.now()));
         let in_a_row = self.state.catch_up.narrowings.count_mut(reconciles);
-        if let Some(narrowed) = narrowed.filter(|_| !is_fetching && *in_a_row < MAX_NARROWINGS) {
+        if let Some(narrowed) =
+            narrowed.filter(|_| request != FailedRequest::Fetch && *in_a_row < MAX_NARROWINGS)
+        {
             *in_a_row += 1;
-            let is_asked_for = task.direction.downloads() && !self.is_fetching_extra();
+            let is_asked_for = task.direction.downloads() && !self.is_fetching_extra_withdrawals();
             if let Some(possible_gap) = narrowed.possible_gap.filter(|_| is_asked_for) {
                 self.note_possible_gap(&possible_gap);
             }
@@ -266,54 +298,67 @@ impl Synchronisation<'_> {
                     .collect(),
             );
         } else if reconciles {
-            // If the very first reconciliation fails, and not for lack of authentication, no further task tries one.
-            if self.state.catch_up.limits.reconciles.is_none() && refusal.cause != RefusalCause::Auth {
-                self.state.catch_up.limits.reconciles = Some(false);
-                tracing::warn!(
-                    reason,
-                    "the relay does not reconcile (NIP-77), so its events are read page by page"
-                );
-            } else {
-                tracing::debug!(
-                    reason,
-                    "a reconciliation failed, so its events are read page by page"
-                );
-            }
-            self.state.replace_task(vec![Task {
-                by_pages: true,
-                ..task.with(task.filter.clone())
-            }]);
+            self.fall_back_to_pages(task, refusal);
         } else {
-            if let Mode::Client(client) = &mut self.mode
-                && task.direction.downloads()
-            {
-                // If the subscription is refused too, all events are compared again once it opens.
-                client.checkpoint.was_locked_out |= self.state.subscription.refusal.is_some();
-                tracing::debug!(filter = %task.filter, reason, "the relay did not serve a filter");
-                self.note_possible_gap(&format!("the relay did not serve some events: {reason}"));
-            } else if self.is_fetching_extra() && refusal.cause == RefusalCause::Permanent {
-                // A relay for a few kinds has no withdrawals.
-                tracing::debug!(reason, "the relay does not serve withdrawals");
-            } else if task.direction.downloads() {
-                self.note_possible_gap(&format!(
-                    "the relay did not serve `{}`: {reason}",
-                    excerpt(&task.filter.to_string())
-                ));
-                // If the relay never serves a request, the synchronisation fails.
-                if self.state.catch_up.access != RelayAccess::Served {
-                    self.state.catch_up.access =
-                        RelayAccess::Refused(format!("the relay refused to send events: {reason}"));
-                }
-            }
+            self.report_abandoned(task, refusal);
 
-            // No further task follows from this one (`next` is empty). The relay's events are unknown, so a task that
-            // uploads sends all stored matches: the set of events to skip is empty.
+            // The relay's events are unknown, so a task that uploads sends all stored matches.
             self.state.catch_up.work = TaskProgress {
-                next: Some(Vec::new()),
+                successors: Some(Vec::new()),
                 has_failed: true,
                 ..TaskProgress::default()
             };
-            self.state.list_stored(task, task.filter.clone(), HashSet::new());
+            self.state.plan_uploads(task, task.filter.clone(), HashSet::new());
+        }
+    }
+
+    /// Replaces a task whose reconciliation has failed with one that reads pages.
+    fn fall_back_to_pages(&mut self, task: &Task, refusal: &RelayRefusal) {
+        let reason = &refusal.text;
+        // If the very first reconciliation fails, and not for lack of authentication, no further task tries one.
+        if self.state.catch_up.limits.reconciliation == Support::Unknown
+            && refusal.cause != RefusalCause::Auth
+        {
+            self.state.catch_up.limits.reconciliation = Support::Unsupported;
+            tracing::warn!(
+                reason,
+                "the relay does not reconcile (NIP-77), so its events are read page by page"
+            );
+        } else {
+            tracing::debug!(
+                reason,
+                "a reconciliation failed, so its events are read page by page"
+            );
+        }
+        self.state.replace_task(vec![Task {
+            by_pages: true,
+            ..task.with(task.filter.clone())
+        }]);
+    }
+
+    /// Records that the relay does not serve the events of a task.
+    fn report_abandoned(&mut self, task: &Task, refusal: &RelayRefusal) {
+        let reason = &refusal.text;
+        if let Mode::Client(client) = &mut self.mode
+            && task.direction.downloads()
+        {
+            // If the subscription is refused too, all events are compared again once it opens.
+            client.checkpoint.was_locked_out |= self.state.subscription.refusal.is_some();
+            tracing::debug!(filter = %task.filter, reason, "the relay did not serve a filter");
+            self.note_possible_gap(&format!("the relay did not serve some events: {reason}"));
+        } else if self.is_fetching_extra_withdrawals() && refusal.cause == RefusalCause::Permanent {
+            // A relay for a few kinds has no withdrawals.
+            tracing::debug!(reason, "the relay does not serve withdrawals");
+        } else if task.direction.downloads() {
+            self.note_possible_gap(&format!(
+                "the relay did not serve `{}`: {reason}",
+                excerpt(&task.filter.to_string())
+            ));
+            // If the relay never serves a request, the synchronisation fails.
+            if self.state.catch_up.access != RelayAccess::Served {
+                self.state.catch_up.access =
+                    RelayAccess::Refused(format!("the relay refused to send events: {reason}"));
+            }
         }
     }
 }

@@ -13,10 +13,29 @@ const LONG_FILTER: usize = 512;
 /// The events that a page asks for. Most relays give fewer.
 pub(super) const DEFAULT_PAGE_SIZE: u64 = 5_000;
 
+/// Whether the relay supports reconciliation (NIP-77).
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Support {
+    Unknown,
+    /// It has answered a reconciliation.
+    Supported,
+    /// It has refused or ignored the first one.
+    Unsupported,
+}
+
+/// How the relay treats `since` and `until`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum TimeBounds {
+    /// Assumed to be inclusive.
+    Unknown,
+    Inclusive,
+    /// As on old relays. The range of each page is then widened by a second at each end.
+    Exclusive,
+}
+
 /// What the relay has shown of its abilities and limits.
 pub(super) struct RelayLimits {
-    /// Whether the relay supports reconciliation. `None` until one was tried.
-    pub(super) reconciles: Option<bool>,
+    pub(super) reconciliation: Support,
     /// False once a `COUNT` has failed (NIP-45).
     pub(super) counts: bool,
     pub(super) ids_per_request: usize,
@@ -27,8 +46,7 @@ pub(super) struct RelayLimits {
     /// The size of a reconciliation's messages. In hexadecimal, they must fit into the 128 KiB that many
     /// relays accept.
     pub(super) message_bytes: usize,
-    /// Whether the relay treats `since` and `until` as exclusive, once that is known.
-    pub(super) has_exclusive_bounds: Option<bool>,
+    pub(super) time_bounds: TimeBounds,
     /// True once a page did not come newest first.
     pub(super) is_unordered: bool,
     /// The most events that the relay has listed in one answer, indexed by `ListingMethod`. An answer with fewer events
@@ -44,13 +62,13 @@ pub(super) struct RelayLimits {
 impl Default for RelayLimits {
     fn default() -> Self {
         Self {
-            reconciles: None,
+            reconciliation: Support::Unknown,
             counts: true,
             ids_per_request: 500,
             page_size: DEFAULT_PAGE_SIZE,
             page_max: PAGE_MAX,
             message_bytes: 60_000,
-            has_exclusive_bounds: None,
+            time_bounds: TimeBounds::Unknown,
             is_unordered: false,
             largest: [0; 2],
             hang_ups: 0,

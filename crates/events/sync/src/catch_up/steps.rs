@@ -25,7 +25,7 @@ impl Synchronisation<'_> {
     }
 
     /// True if the current task fetches withdrawals that the caller's filters do not ask for.
-    pub(super) fn is_fetching_extra(&self) -> bool {
+    pub(super) fn is_fetching_extra_withdrawals(&self) -> bool {
         let current = self.state.catch_up.tasks.last();
         !self.mode.is_client() && current.is_some_and(|task| task.purpose == Purpose::Deletions)
     }
@@ -39,24 +39,26 @@ impl Synchronisation<'_> {
         let Some(mut task) = self.state.catch_up.tasks.last().cloned() else {
             // A catch-up without tasks is unfinished only if it has postponed uploads.
             let filters = self.mode.upload_filters(&self.state).to_vec();
-            self.state.catch_up.begin_pass(&filters, Direction::Up);
+            self.state.catch_up.plan_whole_pass(&filters, Direction::Up);
             return Ok(());
         };
         // Events older than the horizon are not transferred.
         task.filter.since = task.filter.since.max((self.options.horizon)());
         self.check_for_missing_key(&task);
 
-        let is_fetching =
-            !self.state.catch_up.work.needed.is_empty() || !self.state.catch_up.work.asked.is_empty();
+        let is_fetching = self.state.catch_up.work.is_fetching();
         match self.continue_task(&task, is_fetching).await {
             Err(failure @ (Failure::Refused(_) | Failure::Lost(_))) => {
-                self.recover(&task, is_fetching, failure).await
+                let request = self.state.catch_up.failed_request(&task, is_fetching);
+                self.recover(&task, request, failure).await
             }
             // The relay has asked for authentication. The task begins its reconciliation again afterwards.
             Err(Failure::Challenged) => {
                 self.state.end_comparison();
                 Err(Failure::Challenged)
             }
+            // The task stays, and the next step reads a page of it.
+            Err(Failure::Overdue) => Ok(()),
             other => other,
         }
     }
@@ -106,9 +108,9 @@ impl Synchronisation<'_> {
             self.list_page(task).await
         } else if work.comparison.is_some() {
             self.compare(task).await
-        } else if work.next.is_some() && !work.unsent.is_empty() {
+        } else if work.successors.is_some() && !work.unsent.is_empty() {
             self.recheck_unsent(task).await
-        } else if let Some(next) = work.next.take() {
+        } else if let Some(next) = work.successors.take() {
             // The task is finished. Its success ends the series of refusals for the method that it has used.
             if !work.has_failed {
                 let reconciles = self.state.catch_up.reconciles(task);
@@ -145,11 +147,11 @@ impl Synchronisation<'_> {
         } else if task.filter.limit.is_some() && !task.direction.downloads() {
             // This task uploads the store's newest matches. The relay's newest matches may be other events, so the
             // relay is asked about each id.
-            self.state.list_stored(task, task.filter.clone(), HashSet::new());
+            self.state.plan_uploads(task, task.filter.clone(), HashSet::new());
             if let Some(listing) = &mut self.state.catch_up.work.listing {
                 listing.asks_relay = true;
             }
-            self.state.catch_up.work.next = Some(Vec::new());
+            self.state.catch_up.work.successors = Some(Vec::new());
             Ok(())
         } else if let Some(halves) = self.state.catch_up.limits.split_if_too_long(&task.filter) {
             self.state.replace_task(halves.map(|half| task.with(half)).into());
@@ -202,7 +204,7 @@ impl Synchronisation<'_> {
             // Chunk 3 is the last 8 of the id's 32 bytes.
             return Ok(ids
                 .into_iter()
-                .filter(|id| self.state.catch_up.listed.insert(id.0.as_chunks().0[3]))
+                .filter(|id| self.state.catch_up.dry_run_ids.insert(id.0.as_chunks().0[3]))
                 .try_for_each(|id| self.reporter.tell(Progress::Missing(direction, id)))?);
         }
 
