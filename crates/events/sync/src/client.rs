@@ -2,6 +2,12 @@
 //!
 //! A client is interrupted all the time and changes its filters, so it asks only for what its [`Checkpoint`] lacks.
 //!
+//! A change of the download filters takes effect in three stages:
+//!
+//! 1. `apply_settings` puts them into [`State::filters`], and cuts the unfinished tasks down to them.
+//! 2. `change_subscriptions` puts them into `subscribed`, once the previous change is complete.
+//! 3. When their subscriptions are open, `planning.rs` adds tasks for their history, and records them in the checkpoint.
+//!
 //! Deletion requests (NIP-09) do not match the filters of the events that they delete. So a client has one more
 //! subscription for new requests, and has tasks that look up older ones.
 
@@ -51,6 +57,19 @@ struct Settings {
     reconnections: u64,
 }
 
+impl Settings {
+    /// Drops the filters with a search, and returns whether there were any. Local matching ignores the search, so they
+    /// would upload far too much.
+    fn drop_searches(&mut self) -> bool {
+        let mut has_search = false;
+        for filters in [&mut self.downloads, &mut self.uploads] {
+            has_search |= filters.iter().any(|filter| filter.search.is_some());
+            filters.retain(|filter| filter.search.is_none());
+        }
+        has_search
+    }
+}
+
 /// The state of a client's mirror. Its download filters are [`State::filters`].
 pub(crate) struct Client {
     pub(crate) following: Following,
@@ -58,8 +77,7 @@ pub(crate) struct Client {
     pub(crate) distrusts_log: bool,
     /// The name that distinguishes this mirror's saved checkpoint.
     pub(crate) name: String,
-    /// The time between full comparisons.
-    interval: Duration,
+    comparison_interval: Duration,
     settings: watch::Receiver<Settings>,
     replaced_downloads: ReplacedDownloads,
     /// The app's calls that wait for a [`Delivery`](crate::Delivery).
@@ -78,7 +96,7 @@ pub(crate) struct Client {
     /// The upload filters that are in force.
     pub(crate) uploads: Vec<Filter>,
     /// The value of [`Settings::comparisons`] when the settings were last applied.
-    comparisons: u64,
+    applied_comparisons: u64,
     /// True if a filter was ignored because it has a search.
     has_search: bool,
     /// The filter of the subscription for deletion requests.
@@ -96,14 +114,14 @@ impl Client {
     fn new(
         following: Following,
         name: String,
-        interval: Duration,
+        comparison_interval: Duration,
         settings: watch::Receiver<Settings>,
     ) -> Self {
         Self {
             following,
             distrusts_log: false,
             name,
-            interval,
+            comparison_interval,
             settings,
             replaced_downloads: Arc::default(),
             deliveries: Arc::default(),
@@ -113,7 +131,7 @@ impl Client {
             listening_since: None,
             discarded_authors: Seen::default(),
             uploads: Vec::new(),
-            comparisons: 0,
+            applied_comparisons: 0,
             has_search: false,
             deletion_filter: None,
             deletion_refusal: None,
@@ -125,7 +143,7 @@ impl Client {
 
     /// Records `downloads` as subscribed, and returns the filters to subscribe to: `downloads`, and the filter for
     /// their deletion requests unless the relay has refused it.
-    fn subscribe_to(&mut self, downloads: &[Filter]) -> Vec<Filter> {
+    fn record_subscribed(&mut self, downloads: &[Filter]) -> Vec<Filter> {
         let deletion_filter = crate::withdrawals::requests_for(downloads);
         if deletion_filter != self.deletion_filter {
             if self.deletion_refusal.take().is_some() {
@@ -144,7 +162,7 @@ impl Client {
 
     /// Returns messages for the app about why the store may be incomplete, even after a full comparison.
     pub(crate) fn possible_gaps(&self, state: &State) -> Vec<String> {
-        let polling = state.subscription.refusal.iter().map(|reason| {
+        let polling = state.subscription.refusal().into_iter().map(|reason| {
             let is_repeated = state
                 .catch_up
                 .possible_gaps
@@ -190,7 +208,7 @@ impl Client {
         }
 
         if self.deletion_refusal.is_some() {
-            // `subscribe_to` then takes the deletion filter for a new one, and clears the refusal.
+            // `record_subscribed` then takes the deletion filter for a new one, and clears the refusal.
             self.deletion_filter = None;
             self.has_new_downloads = true;
         }
@@ -239,7 +257,7 @@ impl Client {
         }
 
         self.has_new_downloads = false;
-        state.subscription.change(self.subscribe_to(&state.filters));
+        state.subscription.change(self.record_subscribed(&state.filters));
         // Without a connection, there is nothing to plan yet.
         if state.peer.session.is_none() {
             return;
@@ -251,7 +269,7 @@ impl Client {
         if state.subscription.finish_opening() {
             self.close_gap(state, now);
         }
-        if state.subscription.refusal.is_some() {
+        if state.subscription.is_refused() {
             self.plan_added_downloads(state, now);
         }
     }
@@ -285,26 +303,13 @@ impl Client {
             self.short_connections = 0;
         }
         // The app has asked for a full comparison, and `None` makes one due.
-        if mem::replace(&mut self.comparisons, settings.comparisons) != settings.comparisons {
+        if mem::replace(&mut self.applied_comparisons, settings.comparisons) != settings.comparisons {
             self.checkpoint.compared_at = None;
         }
 
-        // Drop the filters with a search. Local matching ignores the search, so they would upload far too much.
-        self.has_search = false;
-        for filters in [&mut settings.downloads, &mut settings.uploads] {
-            self.has_search |= filters.iter().any(|filter| filter.search.is_some());
-            filters.retain(|filter| filter.search.is_none());
-        }
-
+        self.has_search = settings.drop_searches();
         self.uploads = settings.uploads;
-        // The log reader also gets the download filters. It thus notices matching events that did not come from this
-        // relay, whose deletion requests must be looked up.
-        let followed = [self.uploads.as_slice(), &settings.downloads].concat();
-        if followed.is_empty() {
-            self.following.ignore_log();
-        } else {
-            self.following.follow_log(position, &followed);
-        }
+        self.follow_log(position, &settings.downloads);
 
         // A filter that the app has dropped, even briefly, leaves the checkpoint. The app may have deleted its events.
         for downloads in replaced.iter().chain([&settings.downloads]) {
@@ -323,6 +328,17 @@ impl Client {
         self.cancel_unwanted_tasks(state);
         self.plan_added_uploads(state);
         Ok(())
+    }
+
+    /// Makes the log reader look for the uploads, and also for the downloads. It thus notices matching events that did
+    /// not come from this relay, whose deletion requests must be looked up.
+    fn follow_log(&mut self, position: LogPosition, downloads: &[Filter]) {
+        let followed = [self.uploads.as_slice(), downloads].concat();
+        if followed.is_empty() {
+            self.following.ignore_log();
+        } else {
+            self.following.follow_log(position, &followed);
+        }
     }
 
     /// Narrows each task that reaches beyond the current filters, and takes the cancelled part out of the checkpoint.

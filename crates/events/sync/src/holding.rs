@@ -72,7 +72,7 @@ pub struct Exposure {
 pub type HoldRule = Arc<dyn Fn() -> HoldCriteria + Send + Sync>;
 
 /// The extra connections to the other relay. Each opens on demand.
-struct Checks {
+struct RelayChecks {
     as_stranger: Availability,
     /// Tells a hidden event from one that the relay has removed since it sent it.
     with_key: Availability,
@@ -88,14 +88,14 @@ pub(crate) struct HoldState {
     /// Records whether the relay has sent any event of a room.
     pub(crate) sighting: RoomSighting,
     /// `None` until the main connection has authenticated, because whatever it receives until then is public.
-    checks: Option<Arc<Mutex<Checks>>>,
+    checks: Option<Arc<Mutex<RelayChecks>>>,
 }
 
 /// Decides which events of one batch are stored, held or declined. The default stores all events unchanged.
 #[derive(Default)]
-pub(crate) struct ReplyMarker {
+pub(crate) struct BatchProtector {
     criteria: HoldCriteria,
-    checks: Option<Arc<Mutex<Checks>>>,
+    checks: Option<Arc<Mutex<RelayChecks>>>,
 }
 
 /// The events of a batch that need protection unless a check clears them.
@@ -114,17 +114,18 @@ struct Suspects {
 }
 
 impl HoldState {
-    /// Returns the marker for the next batch, with the criteria that are in force at this moment.
-    pub(crate) fn marker(&mut self, options: &Options, peer: &Peer) -> ReplyMarker {
+    /// Returns the protector for the next batch, with the criteria that are in force at this moment. It sets up the
+    /// checks once the main connection has authenticated.
+    pub(crate) fn prepare_protector(&mut self, options: &Options, peer: &Peer) -> BatchProtector {
         let Some(rule) = &options.hold_rule else {
-            return ReplyMarker::default();
+            return BatchProtector::default();
         };
         let criteria = rule();
 
         if self.checks.is_none() && peer.has_used_keys {
             let clock = || options.clock.clone();
             let inspector = |fetch| SourceInspector::beside(peer, clock(), fetch, self.sighting.clone());
-            self.checks = Some(Arc::new(Mutex::new(Checks {
+            self.checks = Some(Arc::new(Mutex::new(RelayChecks {
                 as_stranger: Availability::new(SideReader::stranger(peer, clock())),
                 with_key: Availability::new(SideReader::authenticated(peer, clock())),
                 inspector: options.fetch_document.clone().map(inspector),
@@ -133,22 +134,22 @@ impl HoldState {
         }
 
         let needs_checks = criteria.by_source || criteria.exposure.is_some();
-        ReplyMarker {
+        BatchProtector {
             criteria,
             checks: self.checks.clone().filter(|_| needs_checks),
         }
     }
 }
 
-impl ReplyMarker {
-    /// Returns `true` if `mark` may delete events from the store. Earlier batches must then be committed first, so that
+impl BatchProtector {
+    /// Returns `true` if `protect` may delete events from the store. Earlier batches must then be committed first, so that
     /// it finds their events.
     pub(crate) fn applies_deletions(&self) -> bool {
         self.checks.is_some() && self.criteria.exposure.is_some()
     }
 
     /// Returns the events to store, with a mark on those that the store must hold. Records the others in `result`.
-    pub(crate) async fn mark(
+    pub(crate) async fn protect(
         self,
         store: &dyn EventStore,
         mut events: Vec<Arc<Event>>,
@@ -170,13 +171,13 @@ impl ReplyMarker {
         if let Some(exposure) = &self.criteria.exposure {
             let ancestry = Ancestry::load(store, &events, &exposure.beyond_room).await?;
             for event in &mut events {
-                suspects.classify(event, &ancestry, exposure, checks.own_key);
+                suspects.assess(event, &ancestry, exposure, checks.own_key);
             }
         }
-        let checked = Box::pin(checks.clear(store, &events, &mut suspects)).await;
+        let checked = Box::pin(checks.clear_suspects(store, &events, &mut suspects)).await;
 
         let mut kept = Vec::with_capacity(events.len());
-        let mut requests = Vec::new();
+        let mut deletion_requests = Vec::new();
         for event in events {
             let id = event.id();
             let is_public_here = suspects.public_here.contains(&id);
@@ -186,15 +187,15 @@ impl ReplyMarker {
                 continue;
             }
 
-            let is_request = event.kind() == kind::DELETION;
-            requests.extend(is_request.then(|| Arc::clone(&event)));
+            let is_deletion = event.kind() == kind::DELETION;
+            deletion_requests.extend(is_deletion.then(|| Arc::clone(&event)));
             let can_be_held = self.criteria.by_source && !is_public_here && !suspects.exposed.contains(&id);
             match &checked {
                 // With this prefix, the event is fetched again later.
                 Err(check) => result
                     .declined
                     .push(format!("error: cannot check whether the other relay {check}")),
-                Ok(()) if is_request => match deletions::sealed_for(store, &event) {
+                Ok(()) if is_deletion => match deletions::sealed_for(store, &event) {
                     Some(sealed) => kept.push(sealed),
                     None => result.unsealed_deletions += 1,
                 },
@@ -207,7 +208,8 @@ impl ReplyMarker {
             }
         }
 
-        for request in requests {
+        // A request that is sealed or not stored must still delete its targets.
+        for request in deletion_requests {
             deletions::apply(store, &request, &mut kept).await?;
         }
         Ok(kept)
@@ -215,8 +217,8 @@ impl ReplyMarker {
 }
 
 impl Suspects {
-    /// Finds out what the local store would do with an event. A deletion request may get a room.
-    fn classify(
+    /// Enters an event into the sets that apply to it. A deletion request first gets its targets' private room, if any.
+    fn assess(
         &mut self,
         event: &mut Arc<Event>,
         ancestry: &Ancestry,
@@ -228,9 +230,8 @@ impl Suspects {
         if is_outside_rooms {
             self.of_room.remove(&id);
         }
-        if !move_into_room(event, ancestry, &exposure.beyond_room)
-            && ancestry.exposes(event, &exposure.beyond_room)
-        {
+        let was_moved = move_into_room(event, ancestry, &exposure.beyond_room);
+        if !was_moved && ancestry.exposes(event, &exposure.beyond_room) {
             self.of_room.insert(id);
             self.exposed.insert(id);
         }
@@ -248,14 +249,15 @@ impl Suspects {
     }
 }
 
-impl Checks {
+impl RelayChecks {
     /// Removes the suspects that need no protection. An error ends the sentence "cannot check whether the other relay …".
-    async fn clear(
+    async fn clear_suspects(
         &mut self,
         store: &dyn EventStore,
         events: &[Arc<Event>],
         suspects: &mut Suspects,
     ) -> Result<(), String> {
+        // An event that a stranger gets is public already.
         let mut unserved = Unserved::of(&(&suspects.of_room | &suspects.public_here) | &suspects.own);
         let served = self.as_stranger.check(events, &mut unserved).await;
         let mut checked = served.map_err(|reason| format!("serves this event to strangers: {reason}"));
@@ -263,13 +265,25 @@ impl Checks {
         suspects.public_here.retain(|id| unserved.ids.contains(id));
         suspects.own.retain(|id| unserved.ids.contains(id));
 
+        // The relay may hide everything from strangers, and not only its rooms.
         if let Some(inspector) = self.inspector.as_mut().filter(|_| !suspects.of_room.is_empty()) {
             let inspected = Box::pin(inspector.remove_ordinary(store, events, &mut suspects.of_room)).await;
             checked = checked.and(inspected.map_err(|error| format!("has this event from a room: {error}")));
         }
         checked?;
 
-        // A relay that answers strangers may lack an event for other reasons than a limit on its readers.
+        self.explain_unserved(events, &unserved, suspects).await;
+        Ok(())
+    }
+
+    /// Looks for other reasons than a limit on readers why the relay has answered a stranger without an event: it is in
+    /// a room, it is ephemeral, or it was removed meanwhile.
+    async fn explain_unserved(
+        &mut self,
+        events: &[Arc<Event>],
+        unserved: &Unserved,
+        suspects: &mut Suspects,
+    ) {
         let mut removed = Unserved::default();
         for event in events {
             let id = event.id();
@@ -285,7 +299,6 @@ impl Checks {
         if self.with_key.check(events, &mut removed).await.is_ok() && removed.refused_kinds.is_empty() {
             suspects.removed = removed.ids;
         }
-        Ok(())
     }
 }
 

@@ -135,7 +135,7 @@ impl Mirror {
 
         // A poll stands in for the subscription, so it only downloads. A retry is not a poll. Nor is a pass while
         // `next_pass` is 0, as after a fail-over, because it must also find the uploads that the log cannot tell.
-        let is_poll = state.subscription.refusal.is_some() && self.next_pass > 0 && !is_retry;
+        let is_poll = state.subscription.is_refused() && self.next_pass > 0 && !is_retry;
         let direction = if is_poll {
             Direction::Down
         } else {
@@ -164,8 +164,8 @@ impl Mirror {
     pub(crate) fn possible_gaps(&self, state: &State, now: i64) -> Vec<String> {
         let polling = state
             .subscription
-            .refusal
-            .iter()
+            .refusal()
+            .into_iter()
             .map(|reason| format!("{POLLED} ({reason})"));
         let resting = (self.is_stale && self.is_resting(now)).then(|| {
             "events with an old date from the last interruption are found by a later pass".to_owned()

@@ -32,6 +32,8 @@ use crate::{
 const ANSWER_TIMEOUT: Duration = Duration::from_mins(2);
 /// The time limit for an answer that may never come, as after a `NOTICE`.
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time limit for an answer after a `NOTICE` that is most likely the refusal itself.
+const CLEAR_NOTICE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The most bytes of live events that pile up before the main loop takes them. More count as a lost connection.
 const MAX_ARRIVED_BYTES: usize = 64 << 20;
@@ -57,7 +59,7 @@ pub(crate) struct Peer {
     /// `None` while there is no connection.
     pub(crate) session: Option<Session>,
     /// The number of requests so far. Each has its own id, so that a late answer belongs to no other.
-    requests: u64,
+    request_count: u64,
     /// The size of the smallest message in the last request. If even that one exceeds `accepted_bytes`, the request
     /// may be too large for the relay.
     sent_bytes: usize,
@@ -145,7 +147,7 @@ impl Peer {
             has_used_keys: false,
             has_connected: false,
             session: None,
-            requests: 0,
+            request_count: 0,
             sent_bytes: 0,
             accepted_bytes: 1024,
             arrived: Vec::new(),
@@ -162,8 +164,8 @@ impl Peer {
 
     /// Returns an unused id for a request.
     pub(crate) fn new_id(&mut self) -> String {
-        self.requests += 1;
-        format!("e{}", self.requests)
+        self.request_count += 1;
+        format!("e{}", self.request_count)
     }
 
     /// Returns `true` if each message of the last request was larger than any that the relay has answered. Their size
@@ -175,12 +177,12 @@ impl Peer {
     /// Sends the messages of one request.
     pub(crate) async fn send(&mut self, messages: Vec<String>) -> Result<(), Failure> {
         self.sent_bytes = messages.iter().map(String::len).min().unwrap_or(0);
-        let requests = self.reconnect_requests.clone();
+        let reconnects = self.reconnect_requests.clone();
         let session = self.session()?;
         session.notice = None;
         let mut all = mem::take(&mut session.closing);
         all.extend(messages);
-        requests.interrupt(session.connection.send(all)).await?
+        reconnects.interrupt(session.connection.send(all)).await?
     }
 
     /// Queues the message that closes a request, to be sent with the next request. `verb` is `CLOSE` or `NEG-CLOSE`.
@@ -204,12 +206,11 @@ impl Peer {
         loop {
             // Some relays refuse with only a `NOTICE`, so a notice shortens the wait for a proper answer.
             if let Some(notice) = &self.session()?.notice {
-                // If the request may be ignored, and the notice names a definite cause, the notice is most likely the
-                // refusal. A quarter of a second (`SHORT_TIMEOUT / 20`) is then enough.
+                // A notice is clear if the request may be ignored, and the notice names a definite cause.
                 let is_clear = refusal_timeout.is_some()
                     && RelayRefusal::notice(notice.clone()).cause != RefusalCause::Transient;
                 let wait = if is_clear {
-                    SHORT_TIMEOUT / 20
+                    CLEAR_NOTICE_TIMEOUT
                 } else {
                     SHORT_TIMEOUT
                 };
@@ -248,9 +249,9 @@ impl Peer {
     /// answer fails with `Failure::Challenged`, so that the caller authenticates. This is cancel safe.
     pub(crate) async fn receive(&mut self) -> Result<Option<RelayMessage>, Failure> {
         let has_keys = self.keys.is_some();
-        let requests = self.reconnect_requests.clone();
+        let reconnects = self.reconnect_requests.clone();
         let session = self.session()?;
-        let message = requests.interrupt(session.connection.receive()).await??;
+        let message = reconnects.interrupt(session.connection.receive()).await??;
         let is_live = message
             .request()
             .is_some_and(|id| session.live.iter().any(|live| live.id == id));

@@ -1,68 +1,40 @@
 //! Verifies and stores the events that a synchronisation downloads from another relay, while further ones arrive.
 //!
-//! Each batch has its own task. Batches are verified in parallel, but each waits for its predecessor before its
-//! remaining steps, so events reach the store in the order of their arrival. Those steps are the caller's [`Screen`],
-//! the [`ReplyMarker`], which hides or declines events that would gain readers, and the insert.
+//! The events are collected into batches, and each [`Batch`] is stored by a task of its own. The results are taken in
+//! the order of the batches, and `counting.rs` adds them to the status.
 
-use std::{
-    collections::{HashSet, VecDeque},
-    future::pending,
-    mem,
-    sync::Arc,
-};
+mod batch;
+mod counting;
 
-use esker_events_api::{Error as StoreError, EventStore, Outcome, ReasonPrefix};
-use esker_nostr::{Event, EventFields as _, EventId, kind};
-use futures_util::FutureExt as _;
+use std::{collections::VecDeque, future::pending, mem, sync::Arc};
+
+use esker_events_api::Error as StoreError;
+use esker_nostr::{Event, EventFields as _, kind};
 use tokio::{
     sync::oneshot,
-    task::{JoinError, JoinHandle, spawn_blocking},
+    task::{JoinError, JoinHandle},
 };
 
-use crate::{
-    Error, Screen, Synchronisation,
-    holding::{DECLINED_AS_PRIVATE, PRIVATE_REMEDY, ReplyMarker},
-    mode::Mode,
-    status,
-    withdrawals::{WITHDRAWALS, concerns},
-};
+use self::batch::Batch;
+pub(crate) use self::batch::BatchResult;
+use crate::{Error, Synchronisation, mode::Mode};
 
 /// A batch is full at this many events, or this many bytes of JSON. It is verified on one thread and stored together.
 const BATCH_EVENTS: usize = 1_000;
 const BATCH_BYTES: usize = 4 << 20;
 /// The batches that are under way at once.
 const MAX_BATCHES_IN_FLIGHT: usize = 8;
-/// The key in `Figures::not_stored` of the private deletion requests that cannot be sealed, such as those dated before 1970.
-const UNSEALED_DELETIONS: &str = "private deletion requests, applied but not stored";
-/// The key in `Figures::not_stored` of the events that the relay had removed before their readers were checked.
-const REMOVED_MEANWHILE: &str = "removed at the relay meanwhile";
 
 /// The downloaded events that are not stored yet.
 #[derive(Default)]
 pub(crate) struct Receiver {
     /// The batch that is being filled.
-    batch: Vec<Event>,
-    batch_bytes: usize,
+    filling: Vec<Event>,
+    filling_bytes: usize,
     /// The tasks of the batches in flight, oldest first.
     storing: VecDeque<JoinHandle<Result<BatchResult, StoreError>>>,
-    /// Resolves when the store has been given the last batch, so that batches keep their order.
-    last_batch_submitted: Option<oneshot::Receiver<()>>,
-}
-
-/// The result of a batch.
-#[derive(Default)]
-pub(crate) struct BatchResult {
-    /// The number of events with an invalid signature.
-    invalid: u64,
-    /// The reason for each declined event.
-    pub(crate) declined: Vec<String>,
-    /// The number of deletion requests that were applied without being stored.
-    pub(crate) unsealed_deletions: u64,
-    pub(crate) removed_meanwhile: u64,
-    /// The key's own events that the relay hides from strangers, and that anybody can read here.
-    pub(crate) published: HashSet<EventId>,
-    /// The store's outcome for each event that it was given.
-    outcomes: Vec<Outcome>,
+    /// Resolves when the newest batch in flight releases the next one.
+    last_release: Option<oneshot::Receiver<()>>,
 }
 
 impl Receiver {
@@ -73,15 +45,73 @@ impl Receiver {
         };
         let stored = oldest.await;
         self.storing.pop_front();
-        stored.map_err(failed)?
+        stored.map_err(task_failure)?
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.storing.is_empty() && self.batch.is_empty()
+        self.storing.is_empty() && self.filling.is_empty()
+    }
+
+    fn add(&mut self, event: Event) {
+        self.filling_bytes += event.json().len();
+        self.filling.push(event);
+    }
+
+    fn has_full_batch(&self) -> bool {
+        self.filling.len() >= BATCH_EVENTS || self.filling_bytes >= BATCH_BYTES
+    }
+
+    /// Returns `true` if the oldest batch is done, or must be done before another one starts.
+    fn should_await_oldest(&self) -> bool {
+        self.storing.len() >= MAX_BATCHES_IN_FLIGHT
+            || self.storing.front().is_some_and(JoinHandle::is_finished)
     }
 }
 
 impl Synchronisation<'_> {
+    /// Passes on the live events that have arrived, to be verified and stored, and notices if the relay has ended the
+    /// subscription.
+    pub(crate) async fn take_live_events(&mut self) -> Result<(), Error> {
+        let arrived = self.state.peer.take_arrived();
+        for json in &arrived {
+            match Event::parse(json) {
+                Ok(event) if self.wants(&event) => self.receive(event).await?,
+                Ok(_) => {}
+                Err(_) => self.state.peer.broken_events += 1,
+            }
+        }
+        if !arrived.is_empty() {
+            self.begin_storing().await?;
+        }
+
+        let broken = std::mem::take(&mut self.state.peer.broken_events);
+        self.state.status.figures.received += broken;
+        self.state.status.figures.invalid += broken;
+
+        if let Some(refusal) = self.state.peer.take_ended() {
+            self.state.lose_subscription(&refusal);
+        }
+        Ok(())
+    }
+
+    /// Returns `true` if a live event is not too old, and matches one of the mirror's filters or its filter for
+    /// deletion requests.
+    fn wants(&self, event: &Event) -> bool {
+        let deletions = match &self.mode {
+            Mode::Client(client) => client.deletion_filter.as_slice(),
+            Mode::Mirror(mirror) => &mirror.withdrawals,
+            Mode::OneShot => &[],
+        };
+        // A horizon of `None` compares below every time, and so excludes nothing.
+        (self.options.horizon)() <= Some(event.created_at())
+            && self
+                .state
+                .filters
+                .iter()
+                .chain(deletions)
+                .any(|filter| filter.matches(event))
+    }
+
     /// Adds an event of the relay to the current batch. Its signature is checked with that batch.
     pub(crate) async fn receive(&mut self, event: Event) -> Result<(), Error> {
         // The store cannot recognise a repeated ephemeral event, so its id is remembered here. It is verified
@@ -95,7 +125,7 @@ impl Synchronisation<'_> {
         if self.options.hold_rule.is_some() {
             self.state.holding.sighting.note(&event);
         }
-        if self.is_unrelated_withdrawal(&event).await? {
+        if self.discard_if_unrelated_withdrawal(&event).await? {
             return Ok(());
         }
 
@@ -103,74 +133,38 @@ impl Synchronisation<'_> {
         if let Some(following) = self.mode.following() {
             following.from_relay.add(event.id());
         }
-        self.state.receiver.batch_bytes += event.json().len();
-        self.state.receiver.batch.push(event);
-        if self.state.receiver.batch.len() >= BATCH_EVENTS || self.state.receiver.batch_bytes >= BATCH_BYTES {
+        self.state.receiver.add(event);
+        if self.state.receiver.has_full_batch() {
             self.begin_storing().await?;
         }
         Ok(())
     }
 
-    /// Returns `true` for a withdrawal that matches none of the download filters, and removes no stored event. The
-    /// subscription may be for everybody's.
-    async fn is_unrelated_withdrawal(&mut self, event: &Event) -> Result<bool, Error> {
-        if !WITHDRAWALS.contains(&event.kind())
-            || self.state.filters.iter().any(|filter| filter.matches(event))
-        {
-            return Ok(false);
-        }
-
-        let whole_store = self
-            .options
-            .hold_rule
-            .as_ref()
-            .and_then(|rule| rule().whole_store);
-        let store = whole_store.unwrap_or_else(|| Arc::clone(&self.store));
-        let mut is_related = concerns(&*store, event).await?;
-        if !is_related && !self.state.receiver.is_idle() {
-            // The target may be among the events that have just arrived.
-            self.store_arrived().await?;
-            is_related = concerns(&*store, event).await?;
-        }
-        if let Mode::Client(client) = &self.mode
-            && !is_related
-        {
-            client.note_discarded(event);
-        }
-        Ok(!is_related)
-    }
-
     /// Counts the batches that are done, and starts the task for the current batch. If too many batches are in flight,
     /// it first waits for the oldest.
     pub(crate) async fn begin_storing(&mut self) -> Result<(), Error> {
-        while self.state.receiver.storing.len() >= MAX_BATCHES_IN_FLIGHT
-            || self
-                .state
-                .receiver
-                .storing
-                .front()
-                .is_some_and(JoinHandle::is_finished)
-        {
+        while self.state.receiver.should_await_oldest() {
             let stored = self.state.receiver.next_stored().await?;
             self.count_stored(stored)?;
         }
 
-        if !self.state.receiver.batch.is_empty() {
-            let (done, submitted) = oneshot::channel();
-            let screen = self.options.download_screen.clone();
-            let marker = self.state.holding.marker(&self.options, &self.state.peer);
-            let events = mem::take(&mut self.state.receiver.batch);
-            let before = self.state.receiver.last_batch_submitted.replace(submitted);
-            self.state.receiver.batch_bytes = 0;
-
-            self.state.receiver.storing.push_back(tokio::spawn(store_batch(
-                Arc::clone(&self.store),
-                events,
-                screen,
-                marker,
-                before,
-                done,
-            )));
+        let receiver = &mut self.state.receiver;
+        if !receiver.filling.is_empty() {
+            let (release_next, next_released) = oneshot::channel();
+            let batch = Batch {
+                screen: self.options.download_screen.clone(),
+                protector: self
+                    .state
+                    .holding
+                    .prepare_protector(&self.options, &self.state.peer),
+                events: mem::take(&mut receiver.filling),
+                released: receiver.last_release.replace(next_released),
+                release_next,
+            };
+            receiver.filling_bytes = 0;
+            receiver
+                .storing
+                .push_back(tokio::spawn(batch.store(Arc::clone(&self.store))));
         }
         Ok(())
     }
@@ -184,138 +178,9 @@ impl Synchronisation<'_> {
         }
         Ok(())
     }
-
-    /// Adds a finished batch to the status, and reports progress. Fails if the store could not write an event.
-    pub(crate) fn count_stored(&mut self, stored: BatchResult) -> Result<(), Error> {
-        let figures = &mut self.state.status.figures;
-        figures.invalid += stored.invalid;
-        figures.received += stored.invalid + stored.declined.len() as u64;
-        for (reason, events) in [
-            (UNSEALED_DELETIONS, stored.unsealed_deletions),
-            (REMOVED_MEANWHILE, stored.removed_meanwhile),
-        ] {
-            if events > 0 {
-                figures.received += events;
-                *figures.not_stored.entry(reason.to_owned()).or_default() += events;
-            }
-        }
-
-        for outcome in stored.outcomes {
-            figures.received += u64::from(outcome != Outcome::Duplicate);
-            match outcome {
-                Outcome::Stored => figures.stored += 1,
-                Outcome::Ephemeral | Outcome::Duplicate => {}
-                Outcome::Failed(reason) => return Err(StoreError::Engine(reason.into()).into()),
-                // Any other outcome is counted under the text of the `OK` message that a relay would send for it.
-                other => *figures.not_stored.entry(other.reply().1).or_default() += 1,
-            }
-        }
-
-        if !stored.published.is_empty() && self.state.status.published == 0 && self.mode.is_continuous() {
-            tracing::warn!(
-                "anyone can read the key's own events here, although the other relay hides them from strangers; \
-                 to keep them private, set `policy.readers = \"allowed\"`"
-            );
-        }
-        self.state.status.published += stored.published.len() as u64;
-
-        for reason in stored.declined {
-            let has_warned = self.state.status.declined.contains_key(DECLINED_AS_PRIVATE);
-            let key = status::count(&mut self.state.status.declined, &reason);
-            // A mirror runs unattended, so it logs the first such event.
-            if key == DECLINED_AS_PRIVATE && !has_warned && self.mode.is_continuous() {
-                tracing::warn!("private events are left out; {PRIVATE_REMEDY}");
-            }
-            // The prefix `error:` means that the check itself failed, so the user is told that events may be missing.
-            match ReasonPrefix::of(&reason) {
-                Some(ReasonPrefix::Error) => self.note_possible_gap(&format!(
-                    "some events could not be checked here, and are fetched again later ({reason})"
-                )),
-                Some(ReasonPrefix::RateLimited) => {
-                    self.note_possible_gap("some events exceeded a limit here, and are fetched again later");
-                }
-                _ => {}
-            }
-        }
-
-        self.report_figures()
-    }
-}
-
-/// Verifies, screens and inserts one batch. It waits for the previous batch through `before`, and releases
-/// the next one by dropping `done`.
-async fn store_batch(
-    store: Arc<dyn EventStore>,
-    mut events: Vec<Event>,
-    screen: Option<Screen>,
-    marker: ReplyMarker,
-    before: Option<oneshot::Receiver<()>>,
-    done: oneshot::Sender<()>,
-) -> Result<BatchResult, StoreError> {
-    // Duplicates are dropped first, because verifying a signature costs more than this lookup.
-    let mut is_stored = store
-        .contains(events.iter().map(Event::id).collect())
-        .await?
-        .into_iter();
-    events.retain(|_| is_stored.next() != Some(true));
-
-    let all = events.len();
-    let verify = || {
-        events
-            .into_iter()
-            .filter(|event| event.verify().is_ok())
-            .map(Arc::new)
-            .collect::<Vec<_>>()
-    };
-    let valid = spawn_blocking(verify).await.map_err(failed)?;
-    let mut stored = BatchResult {
-        invalid: (all - valid.len()) as u64,
-        ..BatchResult::default()
-    };
-
-    if let Some(before) = before {
-        // The previous batch signals by dropping its sender, so the error is expected.
-        let _ = before.await;
-    }
-
-    let mut accepted = Vec::with_capacity(valid.len());
-    for event in valid {
-        match &screen {
-            Some(screen) if let Err(reason) = screen(Arc::clone(&event)).await => {
-                stored.declined.push(reason);
-            }
-            _ => accepted.push(event),
-        }
-    }
-
-    // A marker that applies deletion requests looks for their targets in the store. The next batch then waits until
-    // this one is committed, and not only until it is submitted.
-    let next_waits_for_commit = marker.applies_deletions();
-    let accepted = Box::pin(marker.mark(&*store, accepted, &mut stored)).await?;
-    let ids: Vec<_> = accepted.iter().map(|event| event.id()).collect();
-    if !accepted.is_empty() {
-        // Inserts take effect in the order in which they are first polled. So one poll submits this batch, and the next
-        // batch can then be released.
-        let mut insert = store.insert_batch(accepted);
-        let outcomes = (&mut insert).now_or_never();
-        if !next_waits_for_commit {
-            drop(done);
-        }
-        stored.outcomes = match outcomes {
-            Some(outcomes) => outcomes,
-            None => insert.await,
-        };
-    }
-
-    let outcomes = ids.into_iter().zip(&stored.outcomes);
-    stored.published = outcomes
-        .filter(|(id, outcome)| **outcome == Outcome::Stored && stored.published.contains(id))
-        .map(|(id, _)| id)
-        .collect();
-    Ok(stored)
 }
 
 /// The error for a task that has panicked or was cancelled.
-fn failed(error: JoinError) -> StoreError {
+fn task_failure(error: JoinError) -> StoreError {
     StoreError::Engine(Box::new(error))
 }

@@ -49,7 +49,7 @@ const MAX_RETRIED_REFUSALS: usize = 1_000;
 pub(crate) struct Refused {
     /// The prefix of the reason, under which `Status::refused` tallies the event. `None` if the relay says that the
     /// event is replaced, deleted or expired. Such an event is not tallied, because the relay does not need it.
-    key: Option<String>,
+    tally_key: Option<String>,
     /// False if the relay may take it in the next pass.
     is_permanent: bool,
 }
@@ -68,7 +68,10 @@ type Batch = HashMap<EventId, Arc<Event>>;
 impl State {
     /// The refused events that a client's mirror sends again after a reconnection or a restart (SYNC-09).
     pub(crate) fn uploads_to_retry(&self) -> Vec<EventId> {
-        let missing = self.refused.iter().filter(|(_, refused)| refused.key.is_some());
+        let missing = self
+            .refused
+            .iter()
+            .filter(|(_, refused)| refused.tally_key.is_some());
         missing.map(|(id, _)| *id).take(MAX_RETRIED_REFUSALS).collect()
     }
 
@@ -77,7 +80,10 @@ impl State {
         let Some(refused) = self.refused.remove(&id) else {
             return false;
         };
-        if let Some(tally) = refused.key.and_then(|key| self.status.refused.get_mut(&key)) {
+        if let Some(tally) = refused
+            .tally_key
+            .and_then(|key| self.status.refused.get_mut(&key))
+        {
             tally.events -= 1;
             self.status.refused.retain(|_, tally| tally.events > 0);
         }
@@ -87,7 +93,7 @@ impl State {
 
 impl Synchronisation<'_> {
     /// Gives up an event that is gone, or that no longer matches.
-    fn withdraw(&mut self, id: EventId) {
+    fn cancel_upload(&mut self, id: EventId) {
         self.state.outbox.remove(id);
         if self.mode.is_client() {
             self.state.forget_refusal(id);
@@ -166,7 +172,7 @@ impl Synchronisation<'_> {
             let Some(event) = found.remove(&id) else {
                 // If the page was cut short, the event may still exist, and waits for the next batch.
                 if page.next.is_none() {
-                    self.withdraw(id);
+                    self.cancel_upload(id);
                 }
                 continue;
             };
@@ -179,17 +185,17 @@ impl Synchronisation<'_> {
                     .iter()
                     .any(|filter| filter.matches(&*event))
             {
-                self.withdraw(id);
-            } else if !self.state.outbox.holds_back(&event) && self.passes_screen(&event).await {
+                self.cancel_upload(id);
+            } else if !self.state.outbox.holds_back(&event) && self.screen_upload(&event).await {
                 events.push(event);
             }
         }
         Ok(events)
     }
 
-    /// Returns `true` if the event may be sent. An event that the screen declines leaves the outbox. If the screen
-    /// itself fails (`error:`), that counts as a transient refusal of the event.
-    async fn passes_screen(&mut self, event: &Arc<Event>) -> bool {
+    /// Runs the caller's screen, and returns whether the event may be sent. A declined event leaves the outbox. If the
+    /// screen itself fails (`error:`), that counts as a transient refusal of the event.
+    async fn screen_upload(&mut self, event: &Arc<Event>) -> bool {
         let is_screened = self
             .state
             .outbox
@@ -235,8 +241,8 @@ impl Synchronisation<'_> {
             let is_optional = unanswered.values().all(|event| kind::is_ephemeral(event.kind()));
             let belongs = |answer: &RelayMessage| matches!(answer, RelayMessage::Ok(Some(id), ..) if unanswered.contains_key(id));
             let time_limit = if is_optional { SHORT_TIMEOUT } else { OK_TIMEOUT };
-            let (id, is_taken, reason) = match self.state.peer.answer(Some(time_limit), belongs).await {
-                Ok(RelayMessage::Ok(Some(id), is_taken, reason)) => (id, is_taken, reason),
+            let (id, is_accepted, reason) = match self.state.peer.answer(Some(time_limit), belongs).await {
+                Ok(RelayMessage::Ok(Some(id), is_accepted, reason)) => (id, is_accepted, reason),
                 Ok(_) => continue,
                 // `answer` reports a timeout as a refusal. A missing `OK` that was required means a dead
                 // connection.
@@ -254,8 +260,8 @@ impl Synchronisation<'_> {
             self.state.peer.accepted_bytes = self.state.peer.accepted_bytes.max(message_bytes);
 
             let refusal = RelayRefusal::of(reason);
-            if is_taken || refusal.is_delivery() {
-                self.delivered(id);
+            if is_accepted || refusal.is_delivery() {
+                self.record_delivery(id);
             } else {
                 needs_auth |= refusal.cause == RefusalCause::Auth;
                 self.handle_refusal(&event, &refusal, Attribution::Certain, feedback);
@@ -271,7 +277,7 @@ impl Synchronisation<'_> {
     }
 
     /// Records that the relay has an event.
-    fn delivered(&mut self, id: EventId) {
+    fn record_delivery(&mut self, id: EventId) {
         self.state.outbox.deliver(id);
         if let Some(following) = self.mode.following() {
             following.delivered.add(id);
@@ -327,19 +333,29 @@ impl Synchronisation<'_> {
             return;
         }
 
+        // The next pass sends the event again only if its refusal was both transient and certain. Otherwise an event
+        // that makes the relay hang up would cause a new pass, which would send it again, without end.
+        let is_permanent = attempts != transient_attempts || !is_certain;
+        self.record_refusal(id, refusal, &reason, is_permanent);
+    }
+
+    /// Gives up an event, and counts and remembers its refusal. `reason` is the text for the user.
+    fn record_refusal(&mut self, id: EventId, refusal: &RelayRefusal, reason: &str, is_permanent: bool) {
         self.state.outbox.remove(id);
         if let Mode::Client(client) = &self.mode {
-            client.report_delivery(id, &Delivery::Refused(reason.clone()));
+            client.report_delivery(id, &Delivery::Refused(reason.to_owned()));
         }
         self.state.made_progress();
         // `figures.refused` counts each event once, however often it is refused.
-        if !self.state.forget_refusal(id) {
+        let was_refused_before = self.state.forget_refusal(id);
+        if !was_refused_before {
             let refused = &mut self.state.status.figures.refused;
-            *refused.entry(status::key(refused, &reason)).or_default() += 1;
+            *refused.entry(status::key(refused, reason)).or_default() += 1;
         }
-        let key = (!refusal.is_obsolete()).then(|| status::count(&mut self.state.status.refused, &reason));
+        let tally_key =
+            (!refusal.is_obsolete()).then(|| status::count(&mut self.state.status.refused, reason));
 
-        let is_first = key
+        let is_first = tally_key
             .as_ref()
             .is_some_and(|key| self.state.status.refused[key].events == 1);
         if is_first && self.mode.is_continuous() {
@@ -349,14 +365,11 @@ impl Synchronisation<'_> {
         }
 
         if self.state.refused.len() < MAX_REMEMBERED_REFUSALS {
-            // The next pass sends the event again only if its refusal was both transient and certain. An uncertain
-            // refusal counts as permanent. Otherwise an event that makes the relay hang up would cause a new pass,
-            // which would send it again, without end.
             self.state.refused.insert(
                 id,
                 Refused {
-                    key,
-                    is_permanent: attempts != transient_attempts || !is_certain,
+                    tally_key,
+                    is_permanent,
                 },
             );
         }

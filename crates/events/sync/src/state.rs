@@ -56,7 +56,7 @@ impl State {
     /// Returns `true` if the relay's new events become known: through the subscription, or by polling if the relay has
     /// refused it.
     pub(crate) fn is_listening(&self) -> bool {
-        self.peer.session.is_some() && (self.subscription.is_open() || self.subscription.refusal.is_some())
+        self.peer.session.is_some() && (self.subscription.is_open() || self.subscription.is_refused())
     }
 
     /// Lets the events that the relay has refused be sent again.

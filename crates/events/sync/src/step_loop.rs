@@ -3,27 +3,22 @@
 //! Each iteration collects the new events of both sides, publishes the status, and then takes the step that is due or
 //! waits for one. A step sends only a few requests, and can be repeated after any failure.
 
+mod connecting;
+mod reporting;
+
 use std::time::Duration;
 
-use esker_events_api::Backoff;
-use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use tokio::time::{Instant, sleep_until};
 
-use crate::{
-    CONNECT_ATTEMPTS, Error, Failure, Phase, Progress, Synchronisation, catch_up::RelayAccess,
-    connection::check_url, mode::Mode, peer::Session, reporter::REPORT_INTERVAL, state::State,
-};
+use self::connecting::ConnectionTiming;
+use crate::{Error, Failure, Synchronisation, mode::Mode, reporter::REPORT_INTERVAL, state::State};
 
 /// The time without progress after which a one-shot sync ends, and reports what is left.
 const STALL_TIMEOUT: Duration = Duration::from_mins(5);
-/// The pauses before a new connection.
-const RECONNECT: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_mins(1));
 /// The time between two saves of the sync position, while there is work and once there is none.
 const SAVE_WHEN_BUSY: Duration = Duration::from_secs(5);
 const SAVE_WHEN_IDLE: Duration = Duration::from_secs(1);
-/// A connection that lasts this long resets the back-off.
-const STABLE_AFTER: Duration = Duration::from_mins(1);
 /// The most live messages that are read between two steps.
 const MAX_LIVE_BURST: usize = 1_000;
 
@@ -33,14 +28,7 @@ pub(crate) struct LoopTiming {
     progress_at: Instant,
     /// The time at which the sync position was last saved.
     saved_at: Instant,
-    /// The growing pause before the next attempt to connect.
-    reconnect: Backoff,
-    /// The time of the next attempt to connect. `None` if the URL is invalid, so that no attempt can succeed.
-    connect_at: Option<Instant>,
-    /// The time at which the latest connection was opened.
-    connected_at: Instant,
-    /// The number of consecutive failed attempts to connect.
-    failed_connects: u32,
+    connection: ConnectionTiming,
     /// True if the last step was an upload, so that sending and catching up can alternate.
     has_sent_last: bool,
     /// Set once a connection was lost during authentication. Later connections authenticate before any
@@ -54,10 +42,7 @@ impl LoopTiming {
         Self {
             progress_at: now,
             saved_at: now,
-            reconnect: RECONNECT,
-            connect_at: Some(now),
-            connected_at: now,
-            failed_connects: 0,
+            connection: ConnectionTiming::new(now),
             has_sent_last: false,
             authenticates_first: false,
         }
@@ -78,13 +63,13 @@ enum Step {
 
 impl State {
     pub(crate) fn has_due_step(&mut self) -> bool {
-        self.next_step().is_some_and(|(_, at)| at <= Instant::now())
+        self.schedule_step().is_some_and(|(_, at)| at <= Instant::now())
     }
 
-    /// The step that is due first, and its time.
-    fn next_step(&mut self) -> Option<(Step, Instant)> {
+    /// Returns the step that is due first, and its time. It postpones the uploads that would block downloads.
+    fn schedule_step(&mut self) -> Option<(Step, Instant)> {
         if self.peer.session.is_none() {
-            return self.timing.connect_at.map(|at| (Step::Connect, at));
+            return self.timing.connection.next_attempt.map(|at| (Step::Connect, at));
         }
 
         let now = Instant::now();
@@ -116,21 +101,6 @@ impl State {
         steps.into_iter().flatten().min_by_key(|(_, at)| now.max(*at))
     }
 
-    /// Drops the connection, if there is one, and makes the next one due at once (SYNC-14).
-    pub(crate) fn reconnect(&mut self) {
-        self.drop_connection();
-        self.timing.reconnect.reset();
-        self.timing.connect_at = Some(Instant::now());
-        self.status.phase = Phase::CatchingUp;
-    }
-
-    fn drop_connection(&mut self) {
-        self.peer.session = None;
-        self.catch_up.lose_connection();
-        self.subscription.reopen();
-        self.outbox.lose_connection();
-    }
-
     /// Restarts the time after which a one-shot sync gives up.
     pub(crate) fn made_progress(&mut self) {
         self.timing.progress_at = Instant::now();
@@ -148,22 +118,9 @@ impl Synchronisation<'_> {
     async fn step_loop(&mut self) -> Result<(), Error> {
         self.state.timing.progress_at = Instant::now();
         loop {
-            self.collect_news().await?;
+            self.collect_changes().await?;
 
-            // A catch-up without tasks ends once its last events are stored.
-            if self.state.is_catching_up && self.state.catch_up.is_done() {
-                self.store_arrived().await?;
-                match &mut self.mode {
-                    Mode::OneShot => {}
-                    Mode::Mirror(mirror) => mirror.end_catch_up(&mut self.state, self.options.clock.now()),
-                    // An app may exit as soon as it is up to date.
-                    Mode::Client(_) => self.save_sync_position().await?,
-                }
-            }
-            // No pass begins while `is_catching_up` is set.
-            self.state.is_catching_up &= !self.state.catch_up.is_done();
-            let pass_due = self.mode.plan_pass(&mut self.state, &self.options);
-            self.state.is_catching_up |= !self.state.catch_up.is_done();
+            let pass_due = self.end_or_begin_catch_up().await?;
 
             self.publish_status();
             if !self.mode.is_continuous() && self.state.catch_up.is_done() && self.state.outbox.len() == 0 {
@@ -171,7 +128,7 @@ impl Synchronisation<'_> {
             }
 
             let now = Instant::now();
-            let next = self.state.next_step();
+            let next = self.state.schedule_step();
             let due = next.filter(|(_, at)| *at <= now).map(|(step, _)| step);
 
             let save_interval = if due.is_some() {
@@ -180,13 +137,13 @@ impl Synchronisation<'_> {
                 SAVE_WHEN_IDLE
             };
             let save_due = self.state.timing.saved_at + save_interval;
-            let saves = save_due <= now;
-            if saves {
+            let is_save_due = save_due <= now;
+            if is_save_due {
                 self.save_sync_position().await?;
                 self.state.timing.saved_at = Instant::now();
             }
 
-            let done = match due {
+            let result = match due {
                 Some(step) => Box::pin(self.take_step(step)).await,
                 // A one-shot sync gives up if no step becomes due within `STALL_TIMEOUT` of its last progress.
                 None if !self.mode.is_continuous()
@@ -202,20 +159,44 @@ impl Synchronisation<'_> {
                         next.map(|(_, at)| at),
                         pass_due,
                         self.state.catch_up.late_answer_deadline(),
-                        Some(if saves { now + REPORT_INTERVAL } else { save_due }),
+                        Some(if is_save_due {
+                            now + REPORT_INTERVAL
+                        } else {
+                            save_due
+                        }),
                     ];
                     self.idle(until.into_iter().flatten().min().unwrap_or(now)).await
                 }
             };
-            self.handle_failure(done).await?;
+            self.handle_failure(result).await?;
 
             // A step may finish without ever waiting, and the loop would then starve other tasks.
             tokio::task::coop::consume_budget().await;
         }
     }
 
+    /// Ends a catch-up that has no tasks left, and begins a pass if one is due. Returns the time of the next pass, if
+    /// only a pause delays it.
+    async fn end_or_begin_catch_up(&mut self) -> Result<Option<Instant>, Error> {
+        // A catch-up without tasks ends once its last events are stored.
+        if self.state.is_catching_up && self.state.catch_up.is_done() {
+            self.store_arrived().await?;
+            match &mut self.mode {
+                Mode::OneShot => {}
+                Mode::Mirror(mirror) => mirror.end_catch_up(&mut self.state, self.options.clock.now()),
+                // An app may exit as soon as it is up to date.
+                Mode::Client(_) => self.save_sync_position().await?,
+            }
+        }
+        // No pass begins while `is_catching_up` is set.
+        self.state.is_catching_up &= !self.state.catch_up.is_done();
+        let pass_due = self.mode.plan_pass(&mut self.state, &self.options);
+        self.state.is_catching_up |= !self.state.catch_up.is_done();
+        Ok(pass_due)
+    }
+
     /// Takes in the relay's live events, an app's calls, and the store's new events.
-    async fn collect_news(&mut self) -> Result<(), Error> {
+    async fn collect_changes(&mut self) -> Result<(), Error> {
         // List the events whose delivery the app awaits before reading its settings and the store. Every event and
         // setting from before the app's call is then known when `queue_awaited` decides whether to send it.
         let awaited = match &self.mode {
@@ -290,13 +271,13 @@ impl Synchronisation<'_> {
 
     /// Deals with the failure of a step, so that it can be repeated. A challenge is answered, and a lost connection
     /// is replaced. Only a final failure ends the loop.
-    async fn handle_failure(&mut self, mut done: Result<(), Failure>) -> Result<(), Error> {
-        if matches!(done, Err(Failure::Challenged)) {
-            done = self.authenticate().await.map(drop);
-            self.state.timing.authenticates_first |= matches!(done, Err(Failure::Lost(_)));
+    async fn handle_failure(&mut self, mut result: Result<(), Failure>) -> Result<(), Error> {
+        if matches!(result, Err(Failure::Challenged)) {
+            result = self.authenticate().await.map(drop);
+            self.state.timing.authenticates_first |= matches!(result, Err(Failure::Lost(_)));
         }
 
-        match done {
+        match result {
             Err(Failure::Final(error)) => Err(error),
             Err(Failure::Lost(reason)) => self.lose_connection(reason),
             _ => Ok(()),
@@ -312,123 +293,5 @@ impl Synchronisation<'_> {
             self.state.subscription.reopen();
         }
         Ok(has_authenticated)
-    }
-
-    /// Makes one attempt to connect. After a failure, a mirror always retries. A one-shot sync fails at once if it has
-    /// never been connected, and otherwise after `CONNECT_ATTEMPTS` attempts.
-    async fn connect(&mut self) -> Result<(), Failure> {
-        // An invalid URL stops a mirror's attempts.
-        if self.mode.is_continuous()
-            && self.state.peer.dials_url
-            && let Err(error) = check_url(&self.state.peer.url)
-        {
-            tracing::error!(%error, "a mirror cannot connect, and does not retry");
-            self.state.timing.connect_at = None;
-            self.state.status.phase = Phase::Interrupted(error.to_string());
-            return Ok(());
-        }
-
-        let connecting = (self.state.peer.connect)();
-        match self.state.peer.reconnect_requests.interrupt(connecting).await? {
-            Ok(connection) => {
-                self.state.peer.session = Some(Session::new(connection));
-                self.state.timing.connected_at = Instant::now();
-                self.state.timing.failed_connects = 0;
-                self.state.status.phase = Phase::CatchingUp;
-                if let Mode::Client(client) = &mut self.mode {
-                    client.retry_refused(&mut self.state);
-                }
-                // A mirror must fetch the events that it missed while disconnected. That is normally planned once the
-                // subscription is open. If it counts as open already, there is nothing to subscribe to.
-                if self.mode.is_continuous() && self.state.subscription.is_open() {
-                    self.mode.plan_missed_events(&mut self.state, &self.options);
-                }
-                self.state.peer.has_connected = true;
-                Ok(())
-            }
-            Err(error) => {
-                self.state.timing.failed_connects += 1;
-                if self.mode.is_continuous()
-                    || self.state.timing.failed_connects < CONNECT_ATTEMPTS && self.state.peer.has_connected
-                {
-                    return Err(Failure::Lost(error.to_string()));
-                }
-                if !self.state.peer.has_connected {
-                    return Err(error.into());
-                }
-
-                let reason = error.to_string();
-                Err(Error::Lost { reason }.into())
-            }
-        }
-    }
-
-    /// Drops the connection, and plans the next one.
-    pub(crate) fn lose_connection(&mut self, reason: String) -> Result<(), Error> {
-        let timing = &mut self.state.timing;
-        let was_stable = timing.connected_at.elapsed() > STABLE_AFTER;
-        // A mirror's pass always makes progress, so progress resets the back-off only in a one-shot sync.
-        let has_progressed = !self.mode.is_continuous() && timing.progress_at >= timing.connected_at;
-        if self.state.peer.session.is_some() && (was_stable || has_progressed) {
-            timing.reconnect.reset();
-            if let Mode::Client(client) = &mut self.mode {
-                client.short_connections = 0;
-            }
-        }
-        let pause = timing.reconnect.pause();
-        timing.connect_at = Some(Instant::now() + pause);
-        self.state.drop_connection();
-
-        if self.mode.is_continuous() {
-            tracing::warn!(error = reason, "a mirror was interrupted; reconnecting");
-        }
-        self.reporter.tell(Progress::Reconnecting(&reason, pause))?;
-        self.state.last_refusal = Some(reason.clone());
-        self.state.status.phase = Phase::Interrupted(reason);
-        Ok(())
-    }
-
-    /// Passes the counts of transferred events to the progress callback.
-    pub(crate) fn report_figures(&mut self) -> Result<(), Error> {
-        Ok(self
-            .reporter
-            .tell(Progress::Transferred(&self.state.status.figures))?)
-    }
-
-    /// Brings the status up to date, and tells those who watch it.
-    pub(crate) fn publish_status(&mut self) {
-        let possible_gaps = self
-            .state
-            .catch_up
-            .possible_gaps
-            .iter()
-            .cloned()
-            .chain(self.mode.possible_gaps(&self.state, &self.options))
-            .collect();
-        // Listening does not count until the app's changed download filters are in use.
-        let has_new_downloads = matches!(&self.mode, Mode::Client(client) if client.has_new_downloads);
-        let is_listening = self.state.is_listening() && !has_new_downloads;
-
-        let status = &mut self.state.status;
-        status.doubts = possible_gaps;
-        status.is_shut_out = matches!(self.state.catch_up.access, RelayAccess::Refused(_));
-        status.waiting = (self.state.outbox.len() + self.state.catch_up.pending_uploads()) as u64;
-        if status.waiting == 0 {
-            status.waiting_reason = None;
-        }
-        if !matches!(status.phase, Phase::Interrupted(_)) {
-            let has_caught_up = self.state.catch_up.is_done() && is_listening;
-            status.phase = if has_caught_up {
-                Phase::CaughtUp
-            } else {
-                Phase::CatchingUp
-            };
-        }
-
-        // A status is withheld if it predates the app's latest settings or its request to reconnect.
-        self.reporter.publish(&self.state.status, || {
-            self.state.status.phase == Phase::CaughtUp && self.mode.has_new_settings()
-                || self.state.peer.reconnect_requests.is_pending()
-        });
     }
 }

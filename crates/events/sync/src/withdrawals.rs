@@ -7,15 +7,16 @@
 //! names an event only if this relay has recently sent it (`is_from_relay`). For any other event, it asks for all
 //! requests of the event's owner.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use esker_events_api::{Address, EventStore, Targets, sums::PRIVATE};
 use esker_nostr::{Canonical, Event, EventFields as _, EventId, Filter, kind};
 
 use crate::{
-    Direction, Error,
+    Direction, Error, Synchronisation,
     catch_up::{Purpose, Task},
     deletions::{old_versions, stored_targets},
+    mode::Mode,
     options::Options,
 };
 
@@ -99,6 +100,37 @@ impl Options {
             let since = filter.since;
             request_task(Filter { since, ..requests })
         })
+    }
+}
+
+impl Synchronisation<'_> {
+    /// Discards a downloaded withdrawal that matches none of the download filters and removes no stored event, and
+    /// returns whether it did. The subscription may be for everybody's withdrawals.
+    pub(crate) async fn discard_if_unrelated_withdrawal(&mut self, event: &Event) -> Result<bool, Error> {
+        if !WITHDRAWALS.contains(&event.kind())
+            || self.state.filters.iter().any(|filter| filter.matches(event))
+        {
+            return Ok(false);
+        }
+
+        let whole_store = self
+            .options
+            .hold_rule
+            .as_ref()
+            .and_then(|rule| rule().whole_store);
+        let store = whole_store.unwrap_or_else(|| Arc::clone(&self.store));
+        let mut is_related = concerns(&*store, event).await?;
+        if !is_related && !self.state.receiver.is_idle() {
+            // The target may be among the events that have just arrived.
+            self.store_arrived().await?;
+            is_related = concerns(&*store, event).await?;
+        }
+        if let Mode::Client(client) = &self.mode
+            && !is_related
+        {
+            client.note_discarded(event);
+        }
+        Ok(!is_related)
     }
 }
 

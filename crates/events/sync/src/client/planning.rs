@@ -3,7 +3,7 @@
 //! Only the filters that the checkpoint lacks need their whole history. A *full comparison* discards the checkpoint, and
 //! so goes through all events again.
 
-use std::{mem, slice, sync::Arc};
+use std::{mem, ops::Range, slice, sync::Arc};
 
 use esker_nostr::{Filter, kind};
 
@@ -106,7 +106,7 @@ impl Client {
     /// left-out events. The last two wait for unfinished tasks, because an app that runs only briefly might otherwise
     /// never finish.
     fn is_comparison_due(&self, state: &State, now: i64) -> bool {
-        let interval = i64::try_from(self.interval.as_secs()).unwrap_or(i64::MAX);
+        let interval = i64::try_from(self.comparison_interval.as_secs()).unwrap_or(i64::MAX);
 
         // A comparison more than `OVERLAP` seconds in the future is not recent. It means that the clock was wrong, and
         // so were the times of contact.
@@ -185,7 +185,6 @@ impl Client {
         let plan = self.cover_downloads(state, now);
         // The previous time of contact, at which the gap began.
         let contact = state.contact.replace(now).unwrap_or(now).min(now);
-        let serves_all_deletions = self.deletion_refusal.is_none();
 
         // A task whose last step has failed may be why the relay hung up. It is put back on top below, because the
         // progress of other tasks would reset its count of attempts, and it would never be split into smaller requests.
@@ -204,36 +203,38 @@ impl Client {
         }
 
         for filter in plan.resumed.into_iter().rev() {
-            let since = contact - OVERLAP;
-            let origin = Arc::new(filter.clone());
-            if let Some(requests) = withdrawals::requests_for(slice::from_ref(&filter)) {
-                // Reading all deletion requests of the gap is cheap if the filter names authors or the gap is short.
-                // Otherwise a lookup is used. It covers all time if the relay refuses the subscription for deletion
-                // requests.
-                let are_few = requests.authors.is_some() || now - contact <= SHORT_GAP;
-                let task = if !serves_all_deletions {
-                    withdrawals::lookup_task(&filter, 0)
-                } else if are_few {
-                    withdrawals::request_task(not_before(requests, since))
-                } else {
-                    withdrawals::lookup_task(&filter, since)
-                };
-                add_task(&mut state.catch_up, task.serving(&origin));
-            }
-            // A gift wrap that arrived in the gap may be dated before it.
-            if let Some(gift_wraps) = gift_wraps_of(&filter) {
-                let gift_wraps = not_before(gift_wraps, since - GIFT_WRAP_BACKDATING);
-                add_task(
-                    &mut state.catch_up,
-                    Task::new(gift_wraps, Direction::Down).serving(&origin),
-                );
-            }
-            add_task(
-                &mut state.catch_up,
-                Task::new(not_before(filter, since), Direction::Down).serving(&origin),
-            );
+            self.plan_gap(&mut state.catch_up, filter, contact..now);
         }
         state.catch_up.tasks.extend(failing);
+    }
+
+    /// Adds tasks for the events of a filter that the relay received during a gap, and for their deletion requests.
+    fn plan_gap(&self, catch_up: &mut CatchUp, filter: Filter, gap: Range<i64>) {
+        let since = gap.start - OVERLAP;
+        let origin = Arc::new(filter.clone());
+        if let Some(requests) = withdrawals::requests_for(slice::from_ref(&filter)) {
+            // Reading all deletion requests of the gap is cheap if the filter names authors or the gap is short.
+            // Otherwise a lookup is used. It covers all time if the relay refuses the subscription for deletion
+            // requests.
+            let are_few = requests.authors.is_some() || gap.end - gap.start <= SHORT_GAP;
+            let task = if self.deletion_refusal.is_some() {
+                withdrawals::lookup_task(&filter, 0)
+            } else if are_few {
+                withdrawals::request_task(not_before(requests, since))
+            } else {
+                withdrawals::lookup_task(&filter, since)
+            };
+            add_task(catch_up, task.serving(&origin));
+        }
+        // A gift wrap that arrived in the gap may be dated before it.
+        if let Some(gift_wraps) = gift_wraps_of(&filter) {
+            let gift_wraps = not_before(gift_wraps, since - GIFT_WRAP_BACKDATING);
+            add_task(catch_up, Task::new(gift_wraps, Direction::Down).serving(&origin));
+        }
+        add_task(
+            catch_up,
+            Task::new(not_before(filter, since), Direction::Down).serving(&origin),
+        );
     }
 }
 
