@@ -41,12 +41,14 @@ pub(crate) struct BatchResult {
 impl Batch {
     pub(super) async fn store(self, store: Arc<dyn EventStore>) -> Result<BatchResult, StoreError> {
         let mut result = BatchResult::default();
-        let valid = verify_new(&*store, self.events, &mut result).await?;
+        let valid = verify_new(&*store, self.events, &mut result).await;
+        // A batch that has failed waits too, because its end releases the next one.
         if let Some(released) = self.released {
             // The signal is the drop of the sender, so the error is expected.
             let _ = released.await;
         }
 
+        let valid = valid?;
         let mut accepted = Vec::with_capacity(valid.len());
         for event in valid {
             match &self.screen {
@@ -108,4 +110,36 @@ async fn verify_new(
     let valid = spawn_blocking(verify).await.map_err(task_failure)?;
     result.invalid = (all - valid.len()) as u64;
     Ok(valid)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use esker_events_api::Options;
+    use esker_events_memory::MemoryStore;
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn relay_46_a_failed_batch_lets_no_later_batch_overtake_an_earlier_one() {
+        let store = Arc::new(MemoryStore::open(Options::default()));
+        store.close().await;
+        let (earlier, released) = oneshot::channel();
+        let (release_next, mut later) = oneshot::channel();
+        let batch = Batch {
+            events: Vec::new(),
+            screen: None,
+            protector: BatchProtector::default(),
+            released: Some(released),
+            release_next,
+        };
+        let storing = tokio::spawn(batch.store(store));
+        assert!(timeout(Duration::from_mins(1), &mut later).await.is_err());
+
+        drop(earlier);
+        assert!(storing.await.unwrap().is_err());
+        assert!(later.await.is_err());
+    }
 }
