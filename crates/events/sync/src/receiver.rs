@@ -116,10 +116,15 @@ impl Synchronisation<'_> {
     pub(crate) async fn receive(&mut self, event: Event) -> Result<(), Error> {
         // The store cannot recognise a repeated ephemeral event, so its id is remembered here. It is verified
         // first, so that a forgery cannot suppress the real event.
-        if kind::is_ephemeral(event.kind())
-            && (event.verify().is_err() || !self.options.ephemeral.add(event.id()))
-        {
-            return Ok(());
+        if kind::is_ephemeral(event.kind()) {
+            if event.verify().is_err() {
+                self.state.status.figures.received += 1;
+                self.state.status.figures.invalid += 1;
+                return Ok(());
+            }
+            if !self.options.ephemeral.add(event.id()) {
+                return Ok(());
+            }
         }
         // The checks for private events need to know whether the relay has any event of a room.
         if self.options.hold_rule.is_some() {

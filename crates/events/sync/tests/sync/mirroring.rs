@@ -168,6 +168,21 @@ async fn relay_29_ephemeral_events_go_both_ways_without_an_echo() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn relay_47_a_forged_ephemeral_event_counts_as_invalid_and_does_not_suppress_the_real_one() {
+    let pair = Pair::new(script(|_| {}));
+    let mut mirror = pair.mirror(Down, Filter::default());
+    mirror.reaches(Status::is_up_to_date).await;
+    let forged = Keys::from_seed(2).unsigned::<&str>(20_001, NOW, &[], "typing");
+    let real = event(2, 20_001, NOW, "typing");
+    assert_eq!(forged.id(), real.id());
+
+    pair.add_there(&[forged, real]);
+    let status = mirror.reaches(|status| status.figures.received == 2).await;
+    assert_eq!(status.figures.invalid, 1);
+    assert!(!status.is_up_to_date());
+}
+
+#[tokio::test(start_paused = true)]
 async fn relay_46_a_mirror_works_with_one_subscription_and_with_short_lists() {
     let pair = Pair::new(script(|script| {
         (script.most_subscriptions, script.most_values) = (Some(1), Some(3));
