@@ -284,20 +284,18 @@ impl<'s> SetView<'s> {
         let mut found = Vec::new();
         let first_run = self.run_of(lower).unwrap_or(0);
         // A missing run yields no items, but its size counts towards the limit, so that few extra runs are loaded.
-        let mut counted = 0;
+        let mut unloaded = 0_usize;
         for run in first_run..self.set.runs.len() {
-            if self.set.runs[run].start >= upper || counted >= limit {
+            if self.set.runs[run].start >= upper || unloaded.saturating_add(found.len()) >= limit {
                 break;
             }
             let items = self.items(run);
             let from = items.partition_point(|item| *item < lower);
             let to = items.partition_point(|item| *item < upper).max(from);
             found.extend(items[from..to].iter().take(limit - found.len()));
-            counted = if items.is_empty() {
-                counted + self.count(run)
-            } else {
-                found.len()
-            };
+            if self.set.runs[run].items.is_none() {
+                unloaded = unloaded.saturating_add(self.count(run));
+            }
         }
         found
     }

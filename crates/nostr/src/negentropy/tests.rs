@@ -232,6 +232,20 @@ fn relay_11_one_message_reads_a_bounded_number_of_runs() {
 }
 
 #[test]
+fn relay_11_a_list_loads_no_run_beyond_its_end_if_some_are_loaded() {
+    let items: Vec<Item> = (0..1_000).map(Item::at).collect();
+    let mut set = LazySet::new(&items.iter().copied().collect(), 10, &[]).set;
+    for (run, run_items) in items.chunks(10).enumerate().step_by(2) {
+        set.load(run, run_items.to_vec());
+    }
+
+    // An empty set asks for all ids, and 104 fit into the smallest message.
+    let request = LazySet::new(&BTreeSet::new(), 10, &[]).begin(MESSAGE_MIN).message;
+    let step = set.answer(Role::Responder, &request.expect("a first message"), MESSAGE_MIN);
+    assert_eq!(step, Ok(Step::Load(vec![1, 3, 5, 7, 9])));
+}
+
+#[test]
 fn relay_11_broken_messages_are_refused() {
     let set = Set::of_items(Vec::new());
     let refused = |message: &[u8]| set.answer(Role::Responder, message, MESSAGE_MIN).is_err();
