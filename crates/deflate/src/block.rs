@@ -9,7 +9,11 @@
 //! expected frequency. Lengths and distances are written as a *class*, which has a code, and *extra
 //! bits*, which select a value within the class.
 
+mod huffman;
+
 use std::{ops::RangeInclusive, sync::LazyLock};
+
+use self::huffman::{code_lengths, codes};
 
 pub(crate) const REPEAT_MAX: usize = 258;
 
@@ -30,21 +34,31 @@ const DISTANCE_LENGTHS: [u8; 30] = [
 /// The order in which a header lists the code lengths of its own 19 symbols, as RFC 1951 fixes it.
 const HEADER_ORDER: [usize; 19] = [16, 17, 18, 0, 8, 7, 9, 6, 10, 5, 11, 4, 12, 3, 13, 2, 14, 1, 15];
 
-/// One row for each prepared table, with the weight of each hexadecimal digit, lower-case letter, upper-case letter and
-/// byte outside ASCII. A weight counts only relative to the other weights of its table, and 0 gives a byte no code.
+/// The weight of each byte of a class. A weight counts only relative to the other weights of its table, and 0 gives a
+/// byte no code.
+#[derive(Clone, Copy)]
+struct ByteMix {
+    hex: u32,
+    lower: u32,
+    upper: u32,
+    non_ascii: u32,
+}
+
+/// One row for each prepared table.
 ///
 /// The first four rows go from almost pure hexadecimal to mostly lower-case text. The fifth suits mixed case, as in
 /// base64. The last three allow a growing share of bytes outside ASCII. Only the last table has a code for every byte,
 /// so it can write any message.
-const BYTE_MIXES: [[u32; 4]; 8] = [
-    [4000, 8, 8, 0],
-    [1500, 60, 8, 0],
-    [600, 120, 12, 0],
-    [300, 200, 20, 0],
-    [400, 200, 200, 0],
-    [1200, 60, 8, 8],
-    [500, 150, 15, 15],
-    [500, 30, 15, 120],
+#[rustfmt::skip]
+const BYTE_MIXES: [ByteMix; 8] = [
+    ByteMix { hex: 4000, lower: 8, upper: 8, non_ascii: 0 },
+    ByteMix { hex: 1500, lower: 60, upper: 8, non_ascii: 0 },
+    ByteMix { hex: 600, lower: 120, upper: 12, non_ascii: 0 },
+    ByteMix { hex: 300, lower: 200, upper: 20, non_ascii: 0 },
+    ByteMix { hex: 400, lower: 200, upper: 200, non_ascii: 0 },
+    ByteMix { hex: 1200, lower: 60, upper: 8, non_ascii: 8 },
+    ByteMix { hex: 500, lower: 150, upper: 15, non_ascii: 15 },
+    ByteMix { hex: 500, lower: 30, upper: 15, non_ascii: 120 },
 ];
 
 /// Bytes that are written as they are, and then a repeat of earlier ones.
@@ -71,7 +85,8 @@ pub(crate) fn write(message: &[u8], tokens: &[Token], own_table_from: usize, out
         for &byte in literals {
             counts[usize::from(byte)] += 1;
         }
-        counts[token.symbol().0] += 1;
+        let (symbol, _) = token.symbol();
+        counts[symbol] += 1;
     }
 
     let own = HuffmanTable::new(&counts);
@@ -320,7 +335,8 @@ impl PreparedTables {
             for &byte in literals {
                 add(byte.into());
             }
-            add(token.symbol().0);
+            let (symbol, _) = token.symbol();
+            add(symbol);
         }
         let best = (0..sizes.len()).min_by_key(|table| sizes[*table]);
         &self.tables[best.unwrap_or_default()]
@@ -328,114 +344,34 @@ impl PreparedTables {
 }
 
 /// Expands a row of [`BYTE_MIXES`] into a weight for each symbol. Neighbours have the same weight, which keeps the header short.
-fn weights([hex, lower, upper, non_ascii]: [u32; 4]) -> [u32; SYMBOLS] {
+fn weights(mix: ByteMix) -> [u32; SYMBOLS] {
+    let ByteMix {
+        hex,
+        lower,
+        upper,
+        non_ascii,
+    } = mix;
     let mut weights = [0; SYMBOLS];
     let text = lower.max(40);
+    let ascii = |first: u8, last: u8| usize::from(first)..=usize::from(last);
     let mut set = |symbols: RangeInclusive<usize>, weight: u32| weights[symbols].fill(weight);
-    // Later ranges override earlier ones. In order: control characters, printable ASCII, space to `"`, `,` to `/`,
-    // digits, `A` to `Z`, `a` to `f`, `g` to `z`, UTF-8 continuation bytes, UTF-8 lead bytes, and the end and length
-    // symbols. Only the last row of `BYTE_MIXES` has `non_ascii > 15`.
+    // Later ranges override earlier ones. Only the last row of `BYTE_MIXES` has `non_ascii > 15`.
     set(0x00..=0x7F, u32::from(non_ascii > 15));
-    set(0x20..=0x7E, 6);
-    set(0x20..=0x22, text);
-    set(0x2C..=0x2F, text / 2);
-    set(0x30..=0x39, hex);
-    set(0x41..=0x5A, upper);
-    set(0x61..=0x66, hex + lower);
-    set(0x67..=0x7A, lower);
+    set(ascii(b' ', b'~'), 6);
+    set(ascii(b' ', b'"'), text);
+    set(ascii(b',', b'/'), text / 2);
+    set(ascii(b'0', b'9'), hex);
+    set(ascii(b'A', b'Z'), upper);
+    set(ascii(b'a', b'f'), hex + lower);
+    set(ascii(b'g', b'z'), lower);
+    // UTF-8's continuation bytes, and its lead bytes.
     set(0x80..=0xBF, non_ascii);
     set(0xC0..=0xFF, non_ascii / 4);
     set(END_OF_BLOCK..=SYMBOLS - 1, text / 2);
     weights
 }
 
-/// The lengths of Huffman's codes for these weights, but of at most `max` bits. A weight of 0 gets none.
-fn code_lengths<const N: usize>(weights: &[u32; N], max: u8) -> [u8; N] {
-    let mut leaves: Vec<(u32, usize)> = weights
-        .iter()
-        .copied()
-        .zip(0..)
-        .filter(|(weight, _)| *weight > 0)
-        .collect();
-    if let [(_, only)] = leaves[..] {
-        // A Huffman tree needs two leaves, so add a dummy symbol: 0, or 1 if the only symbol is 0.
-        leaves.push((0, usize::from(only == 0)));
-    }
-    leaves.sort_unstable();
-
-    let mut lengths = [0; N];
-    // Raising the smallest weights makes the tree flatter. Raise them until no code is too long.
-    for least in (0..u32::BITS).map(|power| 1 << power) {
-        let depths = depths(
-            leaves
-                .iter()
-                .map(|(weight, _)| u64::from(*weight).max(least))
-                .collect(),
-        );
-        if depths.iter().all(|depth| *depth <= max) {
-            for ((_, symbol), depth) in leaves.iter().zip(depths) {
-                lengths[*symbol] = depth;
-            }
-            break;
-        }
-    }
-    lengths
-}
-
-/// The depth of each node in Huffman's tree over ascending weights. The leaves come first.
-fn depths(mut weights: Vec<u64>) -> Vec<u8> {
-    let leaves = weights.len();
-    let mut parents = vec![0; 2 * leaves - 1];
-
-    // Each parent joins the two lightest nodes that have no parent yet. Inner nodes arise in ascending order too, so
-    // the lightest node is either the next leaf or the next inner node. `inner == parent` means that no inner node is
-    // free.
-    let mut leaf = 0;
-    let mut inner = leaves;
-    for parent in leaves..parents.len() {
-        let mut sum = 0;
-        for _ in 0..2 {
-            let is_leaf = leaf < leaves && (inner == parent || weights[leaf] <= weights[inner]);
-            let child = if is_leaf { &mut leaf } else { &mut inner };
-            parents[*child] = parent;
-            sum += weights[*child];
-            *child += 1;
-        }
-        weights.push(sum);
-    }
-
-    let mut depths = vec![0; parents.len()];
-    for node in (0..parents.len() - 1).rev() {
-        depths[node] = depths[parents[node]] + 1;
-    }
-    depths
-}
-
-/// The codes that follow from their lengths (RFC 1951, 3.2.2).
-fn codes<const N: usize>(lengths: &[u8; N]) -> [Code; N] {
-    let mut next = [0_u16; 16];
-    for &length in lengths.iter().filter(|length| **length > 0) {
-        next[usize::from(length)] += 1;
-    }
-
-    // Turn the number of codes of each length into the first code of that length.
-    let mut first = 0;
-    for count in &mut next[1..] {
-        (*count, first) = (first, (first + *count) << 1);
-    }
-
-    lengths.map(|length| match length {
-        0 => Code::NONE,
-        length => {
-            let code = next[usize::from(length)];
-            next[usize::from(length)] += 1;
-            // Huffman codes are written with their highest bit first, unlike all other fields.
-            Code::new((code.reverse_bits() >> (16 - length)).into(), length.into())
-        }
-    })
-}
-
-/// Returns each symbol with its extra bits.
+/// Encodes code lengths as the header lists them. Returns each of the header's symbols with its extra bits.
 fn run_length_encode(lengths: &[u8]) -> Vec<(usize, Code)> {
     let mut symbols = Vec::with_capacity(128);
     for equal_lengths in lengths.chunk_by(|one, next| one == next) {

@@ -42,7 +42,7 @@ const BEFORE_SIGNATURE: &[u8] = b"\",\"sig\":\"";
 /// The compression settings for one message.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
-pub struct Manner {
+pub struct CompressionOptions {
     /// The longest distance that the client can look back.
     pub window: usize,
     /// Take more time for fewer bytes.
@@ -52,7 +52,7 @@ pub struct Manner {
     pub is_private: bool,
 }
 
-impl Manner {
+impl CompressionOptions {
     /// Fast compression of public text, for a client with this window.
     pub fn new(window: usize) -> Self {
         Self {
@@ -80,6 +80,20 @@ pub struct Context {
 struct FixedPart {
     position: u32,
     length: usize,
+}
+
+/// Text that has a copy `distance` bytes earlier.
+#[derive(Clone, Copy)]
+struct Repeat {
+    length: usize,
+    distance: usize,
+}
+
+impl Repeat {
+    const NONE: Self = Self {
+        length: 0,
+        distance: 0,
+    };
 }
 
 /// The lowest indexes at which a repeat and its earlier copy may begin.
@@ -110,7 +124,7 @@ impl Context {
 
     /// Appends a compressed message to `out`. The message is the concatenation of `pieces`. For an event, these are
     /// the head, such as `["EVENT","sub",`, the event's JSON, and the closing bracket.
-    pub fn deflate(&mut self, pieces: [&[u8]; 3], manner: Manner, out: &mut Vec<u8>) {
+    pub fn deflate(&mut self, pieces: [&[u8]; 3], options: CompressionOptions, out: &mut Vec<u8>) {
         let start = self.history.len();
         for piece in pieces {
             self.history.extend_from_slice(piece);
@@ -118,30 +132,31 @@ impl Context {
         let end = self.history.len();
         self.tokenized_up_to = start;
 
-        match EventLayout::of(pieces[1], start + pieces[0].len()) {
+        let [head, json, _] = pieces;
+        match EventLayout::of(json, start + head.len()) {
             // A private event takes only its fixed parts from earlier messages.
-            Some(event) if manner.is_private => {
+            Some(event) if options.is_private => {
                 let pubkey_value = event.author + BEFORE_AUTHOR.len();
                 let time_value = event.time + BEFORE_TIME.len();
-                self.repeat_fixed_part(start..event.id, manner);
+                self.repeat_fixed_part(start..event.id, options);
                 // Try the author's key together with the field names around it, and otherwise those two names alone.
-                if !self.repeat_fixed_part(event.author..time_value, manner) {
-                    self.repeat_fixed_part(event.author..pubkey_value, manner);
-                    self.repeat_fixed_part(event.time..time_value, manner);
+                if !self.repeat_fixed_part(event.author..time_value, options) {
+                    self.repeat_fixed_part(event.author..pubkey_value, options);
+                    self.repeat_fixed_part(event.time..time_value, options);
                 }
                 // The time, tags and content are compared only with themselves.
-                self.find_repeats(time_value..event.signature, time_value, manner);
-                self.repeat_fixed_part(event.signature..event.signature + BEFORE_SIGNATURE.len(), manner);
+                self.find_repeats(time_value..event.signature, time_value, options);
+                self.repeat_fixed_part(event.signature..event.signature + BEFORE_SIGNATURE.len(), options);
             }
             // A public event may repeat all of the history. Its signature is random, so it is not searched.
-            Some(event) => self.find_repeats(start..event.signature + BEFORE_SIGNATURE.len(), 0, manner),
+            Some(event) => self.find_repeats(start..event.signature + BEFORE_SIGNATURE.len(), 0, options),
             // Any other message is compared only with itself.
-            None => self.find_repeats(start..end, start, manner),
+            None => self.find_repeats(start..end, start, options),
         }
         // The last token has the remaining literals, and no repeat.
-        self.push(end, 0, 0);
+        self.push_token(end, Repeat::NONE);
 
-        let own_table_from = if manner.is_thorough { 0 } else { OWN_TABLE_FROM };
+        let own_table_from = if options.is_thorough { 0 } else { OWN_TABLE_FROM };
         block::write(&self.history[start..], &self.tokens, own_table_from, out);
         self.tokens.clear();
 
@@ -174,7 +189,7 @@ impl Context {
     }
 
     /// Adds a token with the literals up to `at`, and a repeat there.
-    fn push(&mut self, at: usize, length: usize, distance: usize) {
+    fn push_token(&mut self, at: usize, Repeat { length, distance }: Repeat) {
         self.tokens.push(Token {
             literals: at - self.tokenized_up_to,
             length,
@@ -185,7 +200,7 @@ impl Context {
 
     /// Adds a token for a fixed part if an earlier private event within the window has the same one, and returns
     /// whether it did. In both cases it remembers the part for later events.
-    fn repeat_fixed_part(&mut self, part: Range<usize>, manner: Manner) -> bool {
+    fn repeat_fixed_part(&mut self, part: Range<usize>, options: CompressionOptions) -> bool {
         let here = self.position(part.start);
         let text = &self.history[part.clone()];
         let distances = self
@@ -195,7 +210,7 @@ impl Context {
             .filter(|earlier| earlier.length == text.len());
         let found = distances
             .map(|earlier| here.wrapping_sub(earlier.position) as usize)
-            .take_while(|distance| *distance <= manner.window)
+            .take_while(|distance| *distance <= options.window)
             .find(|distance| self.history[part.start - distance..].starts_with(text))
             .filter(|_| text.len() <= REPEAT_MAX);
 
@@ -204,14 +219,20 @@ impl Context {
             length: part.len(),
         });
         if let Some(distance) = found {
-            self.push(part.start, part.len(), distance);
+            self.push_token(
+                part.start,
+                Repeat {
+                    length: part.len(),
+                    distance,
+                },
+            );
         }
         found.is_some()
     }
 
     /// Adds tokens for the repeats in a range of indexes. Their earlier copies begin at
     /// `copy_floor` or later.
-    fn find_repeats(&mut self, range: Range<usize>, copy_floor: usize, manner: Manner) {
+    fn find_repeats(&mut self, range: Range<usize>, copy_floor: usize, options: CompressionOptions) {
         // Move the history out, so that `probe` can borrow `self` mutably while it reads the text.
         let history = std::mem::take(&mut self.history);
         let text = &history[..range.end];
@@ -226,7 +247,7 @@ impl Context {
         for first in (range.start..end).step_by(STRETCH) {
             // Each pair of neighbouring bytes decides whether to probe at its second byte.
             let stretch = &text[first..=end.min(first + STRETCH)];
-            let count = if manner.is_thorough {
+            let count = if options.is_thorough {
                 list_matching_pairs(stretch, &mut starts, |one, next| !(IS_HEX[one] & IS_HEX[next]))
             } else {
                 list_matching_pairs(stretch, &mut starts, |one, _| ENDS_WORD[one])
@@ -236,7 +257,7 @@ impl Context {
                 .map(|start| first + 1 + usize::from(*start))
             {
                 if at < end {
-                    self.probe(text, at, bounds, manner.window);
+                    self.probe(text, at, bounds, options.window);
                 }
             }
         }
@@ -268,9 +289,15 @@ impl Context {
             let back = here.wrapping_sub(position) as usize;
             let back = select_unpredictable(back <= reach, back, 0);
             let common = (word ^ word_at(text, at - back)).trailing_zeros() as usize / 8;
-            (select_unpredictable(back > 0, common, 0), back)
+            Repeat {
+                length: select_unpredictable(back > 0, common, 0),
+                distance: back,
+            }
         });
-        let (mut length, mut distance) = select_unpredictable(far.0 > near.0, far, near);
+        let Repeat {
+            mut length,
+            mut distance,
+        } = select_unpredictable(far.length > near.length, far, near);
 
         if length < REPEAT_MIN {
             return;
@@ -279,7 +306,7 @@ impl Context {
         // If all eight bytes match, the repeat may be longer. Measure each such candidate, and take the longest.
         if length == 8 {
             length = 0;
-            for (_, back) in [near, far].into_iter().filter(|(common, _)| *common == 8) {
+            for Repeat { distance: back, .. } in [near, far].into_iter().filter(|repeat| repeat.length == 8) {
                 let common = common_length(&text[at - back..], &text[at..]);
                 (length, distance) =
                     select_unpredictable(common > length, (common, back), (length, distance));
@@ -292,7 +319,7 @@ impl Context {
             at -= 1;
             length += 1;
         }
-        self.push(at, length, distance);
+        self.push_token(at, Repeat { length, distance });
     }
 }
 
@@ -343,7 +370,7 @@ fn word_at(text: &[u8], at: usize) -> u64 {
 /// bits of the product are the hash (Fibonacci hashing).
 fn slot_of(word: u64) -> usize {
     let hash = (word << (64 - 8 * REPEAT_MIN)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    // Scale the top 16 bits down to the range `0..SLOTS`.
+    // Scale the top 16 bits down to the range `0..HASH_SLOTS`.
     (hash >> 48) as usize / ((1 << 16) / HASH_SLOTS)
 }
 

@@ -5,4 +5,4 @@
 mod block;
 mod context;
 
-pub use self::context::{Context, Manner, WINDOW_MAX};
+pub use self::context::{CompressionOptions, Context, WINDOW_MAX};

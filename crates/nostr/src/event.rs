@@ -19,8 +19,9 @@ use crate::{
 
 pub(crate) mod audience;
 mod parse;
+mod peek;
 
-pub use parse::peek_id;
+pub use peek::peek_id;
 
 pub use crate::ids::{EventId, PublicKey};
 
@@ -258,8 +259,8 @@ impl EventFields for Event {
     }
 
     fn any_long_tag(&self, test: &mut dyn FnMut(&str, &str) -> bool) -> bool {
-        let mut tags = self.tags().filter_map(|tag| Some((tag.get(0)?, tag.get(1)?)));
-        tags.any(|(name, value)| letter(name.as_bytes()).is_none() && test(name, value))
+        self.names_and_values()
+            .any(|(name, value)| letter(name.as_bytes()).is_none() && test(name, value))
     }
 
     fn audience(&self) -> Option<Cow<'_, str>> {

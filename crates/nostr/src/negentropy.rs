@@ -17,7 +17,7 @@ mod wire;
 pub use answer::{Answer, Role, Step};
 pub use items::{Item, Sum};
 pub use oldest::Oldest;
-pub use set::{RUN, Set, cut};
+pub use set::{ITEMS_PER_RUN, Set, cut};
 
 /// The lowest allowed limit on the size of a message, in bytes.
 pub const MESSAGE_MIN: usize = 4096;

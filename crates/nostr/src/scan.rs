@@ -147,10 +147,10 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    /// True if the list or object has another member. Reads the comma before it, or the closing
+    /// Reads the comma before the next member of a list or an object, and returns `true`, or else reads the closing
     /// bracket. Clears `is_first_member`, before which there is no comma.
     #[inline]
-    pub(crate) fn has_next_member(
+    pub(crate) fn advance_to_member(
         &mut self,
         closing_bracket: u8,
         is_first_member: &mut bool,
@@ -178,7 +178,7 @@ impl<'a> Scanner<'a> {
         Ok(true)
     }
 
-    /// Also reads the colon.
+    /// Reads the key of an object's member, and its colon.
     pub(crate) fn key(&mut self) -> Result<Cow<'a, str>> {
         if self.peek() != Some(b'"') {
             return self.error("a key in double quotes");
@@ -314,7 +314,7 @@ impl<'a> Scanner<'a> {
                     return Ok(());
                 }
                 let in_object = object_bits & 1 == 1;
-                if self.has_next_member(if in_object { b'}' } else { b']' }, &mut is_first_member)? {
+                if self.advance_to_member(if in_object { b'}' } else { b']' }, &mut is_first_member)? {
                     if in_object {
                         self.key()?;
                     }

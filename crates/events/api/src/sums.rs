@@ -14,13 +14,13 @@ use std::{collections::BTreeMap, ops::Add};
 
 use esker_nostr::{
     EventFields, EventId, kind,
-    negentropy::{Item, RUN, Sum, cut},
+    negentropy::{ITEMS_PER_RUN, Item, Sum, cut},
 };
 
 use crate::keys::{id_order, id_prefix};
 
-/// The most events in a span. A larger span is cut into spans of about `RUN` events. `RUN` is smaller, so that the
-/// pieces have space to grow.
+/// The most events in a span. A larger span is cut into spans of about `ITEMS_PER_RUN` events. That is fewer, so
+/// that the pieces have space to grow.
 pub const SPAN_MAX: u64 = 1000;
 
 /// The kinds of encrypted messages, which relays send to their parties only. A span has a sum of these alone, so that a
@@ -195,11 +195,11 @@ pub fn cut_span(start: SpanStart, mut events: SpanEvents, is_newest: bool) -> Ve
     events.sort();
     let count = events.all.len();
     let size = if is_newest {
-        RUN
+        ITEMS_PER_RUN
     } else {
-        // Use the fewest spans of at most `RUN` events, and spread the events evenly over them. For example, 1,001
+        // Use the fewest spans of at most `ITEMS_PER_RUN` events, and spread the events evenly over them. For example, 1,001
         // events become spans of 501 and 500. Each `max(1)` handles a span without events.
-        count.div_ceil(count.div_ceil(RUN).max(1)).max(1)
+        count.div_ceil(count.div_ceil(ITEMS_PER_RUN).max(1)).max(1)
     };
 
     let mut spans: Vec<_> = cut(&events.all, size)

@@ -17,7 +17,7 @@ use esker_db_sqlite::{
 use esker_events_api::sums::{
     self, FIRST, PRIVATE, SPAN_MAX, SpanEvents, SpanStart, SpanSum, SumChanges, cut_span,
 };
-use esker_nostr::negentropy::{Item, RUN, Sum};
+use esker_nostr::negentropy::{ITEMS_PER_RUN, Item, Sum};
 
 use crate::columns::blob;
 
@@ -170,7 +170,7 @@ fn build(sql: &Connection) -> Result<(), DatabaseError> {
     // The events are read in chunks of about 100 spans, to limit memory use. A chunk never splits a second.
     let mut chunk_end =
         sql.prepare("SELECT time FROM esker_events_by_time WHERE time > ?1 ORDER BY time LIMIT 1 OFFSET ?2")?;
-    let chunk_events = i64::try_from(100 * RUN).unwrap_or(i64::MAX);
+    let chunk_events = i64::try_from(100 * ITEMS_PER_RUN).unwrap_or(i64::MAX);
     let mut start = Item::START;
     while start < Item::END {
         let end = chunk_end

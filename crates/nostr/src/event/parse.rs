@@ -1,4 +1,7 @@
-//! Makes an [`Event`] from untrusted or from stored bytes, and finds the id of a refused one.
+//! Makes an [`Event`] from untrusted or from stored bytes.
+//!
+//! Untrusted JSON is read field by field, written again in canonical form, and hashed. Stored JSON is canonical already,
+//! so it is only checked against the fixed layout.
 
 use std::ops::RangeInclusive;
 
@@ -146,59 +149,25 @@ impl<'a> ParsedFields<'a> {
         scanner.expect(b'{', "an object").map_err(syntax_error("event"))?;
         let mut first = true;
         while scanner
-            .has_next_member(b'}', &mut first)
+            .advance_to_member(b'}', &mut first)
             .map_err(syntax_error("event"))?
         {
             let key = scanner.key().map_err(syntax_error("event"))?;
-            // Each arm stores the field's value, and yields `false` if the field already had one.
             let is_new_key = match &*key {
-                "id" => fields
-                    .id
-                    .replace(hex_field(&mut scanner, "id", HEX_64)?)
-                    .is_none(),
-                "pubkey" => fields
-                    .pubkey
-                    .replace(hex_field(&mut scanner, "pubkey", HEX_64)?)
-                    .is_none(),
-                "sig" => fields
-                    .sig
-                    .replace(hex_field(&mut scanner, "sig", HEX_128)?)
-                    .is_none(),
+                "id" => fill(&mut fields.id, hex_field(&mut scanner, "id", HEX_64)?),
+                "pubkey" => fill(&mut fields.pubkey, hex_field(&mut scanner, "pubkey", HEX_64)?),
+                "sig" => fill(&mut fields.sig, hex_field(&mut scanner, "sig", HEX_128)?),
                 "created_at" => {
-                    let value = integer_field(
-                        &mut scanner,
-                        "created_at",
-                        EXPECTED_CREATED_AT,
-                        0..=CREATED_AT_MAX,
-                    )?;
-                    fields.created_at.replace(value).is_none()
+                    let range = 0..=CREATED_AT_MAX;
+                    let time = integer_field(&mut scanner, "created_at", EXPECTED_CREATED_AT, range)?;
+                    fill(&mut fields.created_at, time)
                 }
-                "kind" => fields
-                    .kind
-                    .replace(integer_field(&mut scanner, "kind", EXPECTED_KIND, 0..=u16::MAX)?)
-                    .is_none(),
-                "tags" => {
-                    let tags = read_tags(&mut scanner).map_err(syntax_error("tags"))?;
-                    if tags.texts.has_empty_tag() {
-                        return Err(EventError::Field {
-                            field: "tags",
-                            expected: "lists with at least one string each",
-                        });
-                    }
-                    fields.tags.replace(tags).is_none()
+                "kind" => {
+                    let kind = integer_field(&mut scanner, "kind", EXPECTED_KIND, 0..=u16::MAX)?;
+                    fill(&mut fields.kind, kind)
                 }
-                "content" => {
-                    if scanner.peek() != Some(b'"') {
-                        return Err(EventError::Field {
-                            field: "content",
-                            expected: "a string",
-                        });
-                    }
-                    fields
-                        .content
-                        .replace(scanner.string().map_err(syntax_error("content"))?)
-                        .is_none()
-                }
+                "tags" => fill(&mut fields.tags, tags_field(&mut scanner)?),
+                "content" => fill(&mut fields.content, content_field(&mut scanner)?),
                 other => {
                     let is_new_key = unknown_keys.insert(other.to_owned());
                     scanner.skip_value().map_err(syntax_error("event"))?;
@@ -214,6 +183,11 @@ impl<'a> ParsedFields<'a> {
         scanner.expect_end().map_err(syntax_error("event"))?;
         Ok(fields)
     }
+}
+
+/// Stores a field's value. Returns `false` if the field had one already.
+fn fill<T>(field: &mut Option<T>, value: T) -> bool {
+    field.replace(value).is_none()
 }
 
 fn syntax_error(field: &'static str) -> impl Fn(ScanError) -> EventError {
@@ -249,6 +223,27 @@ fn integer_field<'a, T: std::str::FromStr + PartialOrd>(
         .ok_or(EventError::Field { field, expected })
 }
 
+fn tags_field<'a>(scanner: &mut Scanner<'a>) -> Result<ParsedTags<'a>, EventError> {
+    let tags = read_tags(scanner).map_err(syntax_error("tags"))?;
+    if tags.texts.has_empty_tag() {
+        return Err(EventError::Field {
+            field: "tags",
+            expected: "lists with at least one string each",
+        });
+    }
+    Ok(tags)
+}
+
+fn content_field<'a>(scanner: &mut Scanner<'a>) -> Result<RawStr<'a>, EventError> {
+    if scanner.peek() != Some(b'"') {
+        return Err(EventError::Field {
+            field: "content",
+            expected: "a string",
+        });
+    }
+    scanner.string().map_err(syntax_error("content"))
+}
+
 fn read_tags<'a>(scanner: &mut Scanner<'a>) -> Result<ParsedTags<'a>, ScanError> {
     let mut text = String::new();
     let mut element_ends = Vec::new();
@@ -260,7 +255,7 @@ fn read_tags<'a>(scanner: &mut Scanner<'a>) -> Result<ParsedTags<'a>, ScanError>
     let mut compact_len = 2;
     let mut has_escape = false;
     let mut first_tag = true;
-    while scanner.has_next_member(b']', &mut first_tag)? {
+    while scanner.advance_to_member(b']', &mut first_tag)? {
         scanner.expect(b'[', "a list of strings")?;
         if tag_ends.is_empty() {
             // These sizes suffice for most events, so each buffer is usually allocated once.
@@ -272,7 +267,7 @@ fn read_tags<'a>(scanner: &mut Scanner<'a>) -> Result<ParsedTags<'a>, ScanError>
         compact_len += 2 + usize::from(!tag_ends.is_empty());
 
         let mut first_element = true;
-        while scanner.has_next_member(b']', &mut first_element)? {
+        while scanner.advance_to_member(b']', &mut first_element)? {
             let is_first_element = tag_ends.last().copied().unwrap_or(0) as usize == element_ends.len();
             let element = scanner.string()?;
             element.push_to(&mut text);
@@ -313,55 +308,5 @@ impl TagTexts {
         (0..self.tag_ends.len()).map(move |tag| {
             bounds(&self.tag_ends, tag).map(move |element| &self.text[bounds(&self.element_ends, element)])
         })
-    }
-}
-
-/// Extracts the id that the input claims to have, even if it is not a valid event, so that a refusal can name it
-/// (RELAY-02).
-///
-/// This is the first `id` in the outermost object that has 64 lowercase hex digits. The rest may be invalid or
-/// incomplete JSON.
-pub fn peek_id(json: &[u8]) -> Option<EventId> {
-    let mut depth = 0_usize;
-    let mut at = 0;
-
-    while let Some(byte) = json.get(at) {
-        match byte {
-            b'{' | b'[' => depth += 1,
-            b'}' | b']' => depth = depth.saturating_sub(1),
-            b'"' => {
-                let end = string_end(json, at + 1)?;
-
-                // Only a key of the outermost object counts.
-                if depth == 1 && &json[at..end] == b"\"id\"" {
-                    let value = json[end..]
-                        .trim_ascii_start()
-                        .strip_prefix(b":")
-                        .map(<[u8]>::trim_ascii_start);
-                    let digits = value.and_then(|value| value.strip_prefix(b"\"")?.split_at_checked(64));
-                    if let Some((digits, [b'"', ..])) = digits
-                        && let Some(id) = hex::decode(digits)
-                    {
-                        return Some(EventId(id));
-                    }
-                }
-
-                at = end - 1;
-            }
-            _ => {}
-        }
-        at += 1;
-    }
-    None
-}
-
-/// Returns the offset after the closing quote of the string whose contents begin at `at`.
-fn string_end(json: &[u8], mut at: usize) -> Option<usize> {
-    loop {
-        at += memchr::memchr2(b'"', b'\\', json.get(at..)?)?;
-        if json[at] == b'"' {
-            return Some(at + 1);
-        }
-        at += 2;
     }
 }

@@ -33,7 +33,7 @@ impl Filter {
             .map_err(syntax_error("filter"))?;
         let mut first = true;
         while scanner
-            .has_next_member(b'}', &mut first)
+            .advance_to_member(b'}', &mut first)
             .map_err(syntax_error("filter"))?
         {
             let key = scanner.key().map_err(syntax_error("filter"))?;
@@ -158,7 +158,7 @@ fn list<'a, T: Ord>(
     let mut values = Vec::new();
     let mut first = true;
     while scanner
-        .has_next_member(b']', &mut first)
+        .advance_to_member(b']', &mut first)
         .map_err(syntax_error(field))?
     {
         values.extend(read(scanner)?);

@@ -163,7 +163,7 @@ impl<'a> MessageParser<'a> {
                 )));
             }
             filters.push(self.filter(filters.len() + 1)?);
-            if !self.has_next_member()? {
+            if !self.advance_to_member()? {
                 return self.scanner.expect_end().map_err(malformed).map(|()| filters);
             }
         }
@@ -192,23 +192,23 @@ impl<'a> MessageParser<'a> {
 
     /// Moves to the next member, and fails if there is none.
     fn expect_member(&mut self, expected: &str) -> Result<()> {
-        if self.has_next_member()? {
+        if self.advance_to_member()? {
             Ok(())
         } else {
             Err(invalid(format_args!("{expected} must follow")))
         }
     }
 
-    fn has_next_member(&mut self) -> Result<bool> {
+    fn advance_to_member(&mut self) -> Result<bool> {
         // The first member, the type, is already read.
         let mut is_first_member = false;
         self.scanner
-            .has_next_member(b']', &mut is_first_member)
+            .advance_to_member(b']', &mut is_first_member)
             .map_err(malformed)
     }
 
     fn expect_end(&mut self, message: ClientMessage<'a>) -> Result<ClientMessage<'a>> {
-        if self.has_next_member()? {
+        if self.advance_to_member()? {
             return Err(invalid("nothing more may follow"));
         }
         self.scanner.expect_end().map_err(malformed)?;

@@ -9,11 +9,13 @@
 //! - A [`SetView`] treats a run that is not loaded as empty, and records it. The reply is then
 //!   discarded, and computed again once the run is loaded.
 
+use std::collections::BTreeSet;
+
 use super::{Item, Sum};
 
 /// The typical number of items in a run. It is small enough to read a run at once, and large enough that the sums
 /// of a hundred million items fit in a few megabytes.
-pub const RUN: usize = 750;
+pub const ITEMS_PER_RUN: usize = 750;
 
 /// The items on one side. For a run whose items are not [loaded](Self::load), the set knows only the sum.
 #[derive(Debug, Clone)]
@@ -34,6 +36,7 @@ pub struct Set {
 struct Run {
     /// The inclusive lower bound of the run.
     start: Item,
+    /// The sum of the items of all earlier runs.
     sum_before: Sum,
     /// `None` while the run is not loaded.
     items: Option<RunItems>,
@@ -92,7 +95,7 @@ impl Set {
         }
         items.dedup();
 
-        let runs = cut(&items, RUN);
+        let runs = cut(&items, ITEMS_PER_RUN);
         let sums = runs.iter().map(|(start, items)| (*start, sum(items)));
         let mut set = Self::of_sums(sums, Vec::new());
         for (run, (_, items)) in set.runs.iter_mut().zip(&runs) {
@@ -221,7 +224,7 @@ impl Set {
 /// Reads a set for one answer, and records which runs the answer needs.
 pub(super) struct SetView<'s> {
     set: &'s Set,
-    pub(super) used_runs: std::collections::BTreeSet<usize>,
+    pub(super) used_runs: BTreeSet<usize>,
     pub(super) missing_runs: Vec<usize>,
 }
 
@@ -229,13 +232,13 @@ impl<'s> SetView<'s> {
     pub(super) fn new(set: &'s Set) -> Self {
         Self {
             set,
-            used_runs: std::collections::BTreeSet::new(),
+            used_runs: BTreeSet::new(),
             missing_runs: Vec::new(),
         }
     }
 
-    /// A run that is not loaded appears empty, and is recorded as missing.
-    fn items(&mut self, run: usize) -> &'s [Item] {
+    /// Returns the items of a run, and records its use. A run that is not loaded appears empty.
+    fn use_run(&mut self, run: usize) -> &'s [Item] {
         let items = self.set.runs[run].items.as_ref();
         if self.used_runs.insert(run) && items.is_none() {
             self.missing_runs.push(run);
@@ -257,6 +260,7 @@ impl<'s> SetView<'s> {
             .checked_sub(1)
     }
 
+    /// The sum of all items before a bound.
     pub(super) fn sum_before(&mut self, bound: Item) -> Sum {
         let bound = self.set.clamp_to_range(bound);
         if bound == Item::END {
@@ -272,7 +276,7 @@ impl<'s> SetView<'s> {
             return sum_before;
         }
 
-        let items = self.items(run);
+        let items = self.use_run(run);
         let end = items.partition_point(|item| *item < bound);
         sum_before + self.prefix_sum(run, end)
     }
@@ -289,7 +293,7 @@ impl<'s> SetView<'s> {
             if self.set.runs[run].start >= upper || unloaded.saturating_add(found.len()) >= limit {
                 break;
             }
-            let items = self.items(run);
+            let items = self.use_run(run);
             let from = items.partition_point(|item| *item < lower);
             let to = items.partition_point(|item| *item < upper).max(from);
             found.extend(items[from..to].iter().take(limit - found.len()));
@@ -325,7 +329,7 @@ impl<'s> SetView<'s> {
         let Run {
             start, sum_before, ..
         } = self.set.runs[run];
-        let items = self.items(run);
+        let items = self.use_run(run);
 
         let count_in_run = usize::try_from(count - sum_before.count).ok()?;
         let Some(last) = count_in_run.checked_sub(1) else {

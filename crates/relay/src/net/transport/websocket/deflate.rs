@@ -18,7 +18,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use esker_deflate::{Context, Manner, WINDOW_MAX};
+use esker_deflate::{CompressionOptions, Context, WINDOW_MAX};
 use esker_live::Frame;
 use flate2::{Decompress, FlushDecompress, Status};
 use parking_lot::Mutex;
@@ -224,10 +224,10 @@ impl DeflatePool {
             deflater.context.clear();
         }
 
-        let mut manner = Manner::new(window);
-        manner.is_thorough = self.is_thorough;
-        manner.is_private = is_private;
-        deflater.context.deflate(parts, manner, &mut deflater.out);
+        let mut options = CompressionOptions::new(window);
+        options.is_thorough = self.is_thorough;
+        options.is_private = is_private;
+        deflater.context.deflate(parts, options, &mut deflater.out);
         deflater
     }
 
