@@ -6,8 +6,8 @@
 //! The splitter guarantees the following:
 //!
 //! - Nothing is dropped silently. Text that stands where an event is expected is reported, once for each line.
-//! - Malformed JSON ([damage](Splitter::damage)) costs no other event, because the search resumes behind it.
-//! - The work is bounded: the search ends after [`GAP_MAX`] bytes without an event.
+//! - Malformed JSON ([damage](Splitter::report_damage)) costs no other event, because the search resumes behind it.
+//! - The work is bounded: the search ends after [`FRUITLESS_WORK_MAX`] bytes without an event.
 
 #[cfg(test)]
 mod tests;
@@ -27,8 +27,8 @@ use super::source::EntrySink;
 /// The maximum nesting depth of wrappers.
 const DEPTH_MAX: usize = 32;
 /// The most bytes that are searched in a row without finding an event.
-const GAP_MAX: u64 = 64 << 20;
-/// The bytes that each invalid entry counts towards `GAP_MAX`, which bounds the number of reports for a junk file.
+const FRUITLESS_WORK_MAX: u64 = 64 << 20;
+/// The bytes that each invalid entry counts towards `FRUITLESS_WORK_MAX`, which bounds the number of reports for a junk file.
 const INVALID_COST: u64 = 256;
 /// The longest text before the JSON of a line, such as `< ` or `const data = `.
 const PREFIX_MAX: usize = 200;
@@ -108,9 +108,9 @@ struct Splitter<'s, R, S> {
     last_reported_line: u64,
     /// The line of the damage, until the next event or the next line that is not indented.
     damaged_line: Option<u64>,
-    /// The value of [`Window::work`] at the last event, less `INVALID_COST` for each invalid entry since. `GAP_MAX`
-    /// limits the work beyond it.
-    gap_start: i128,
+    /// The value of [`Window::work`] at the last event.
+    work_at_last_event: u64,
+    invalid_since_last_event: u64,
 }
 
 /// The line at which a text could not be read further, and the cause.
@@ -128,7 +128,8 @@ pub(super) fn split(input: impl Read, sink: &mut impl EntrySink) -> Result<(), S
         entries: 0,
         last_reported_line: 0,
         damaged_line: None,
-        gap_start: 0,
+        work_at_last_event: 0,
+        invalid_since_last_event: 0,
     };
     splitter
         .split_all()
@@ -150,74 +151,88 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
     /// Reads the whole text. The next byte decides what is read next.
     fn split_all(&mut self) -> io::Result<()> {
         while let Some(byte) = self.window.peek(self.sink)? {
-            if i128::from(self.window.work()) - self.gap_start > GAP_MAX.into() {
+            if self.fruitless_work() > FRUITLESS_WORK_MAX {
                 return Err(io::Error::other(format!(
                     "there is no event in {} MiB of text, so the rest is not read",
-                    GAP_MAX >> 20
+                    FRUITLESS_WORK_MAX >> 20
                 )));
             }
 
             if let Some(line) = self.damaged_line {
-                self.recover(byte, line)?;
+                self.skip_damage(byte, line)?;
                 continue;
             }
 
             match byte {
                 // Separators are skipped without checking the syntax. `0x1e` is the record separator of RFC 7464.
                 b' ' | b'\t' | b'\r' | b'\n' | b',' | b':' | b';' | 0x1e => self.window.skip(1),
-                b'{' => self.object()?,
-                // Outside a wrapper, a bracket may also begin a log line's prefix, which `word` handles.
+                b'{' => self.read_object()?,
+                // Outside a wrapper, a bracket may also begin a log line's prefix, which `read_other` handles.
                 b'[' if !self.wrappers.is_empty()
                     || begins_json(self.window.ahead(PREFIX_MAX, self.sink)?) =>
                 {
-                    self.open(WrapperKind::Array, None)?;
+                    self.open_wrapper(WrapperKind::Array, None)?;
                 }
-                b'}' | b']' => self.close()?,
-                b'"' => self.string()?,
-                _ => self.word()?,
+                b'}' | b']' => self.read_closing_bracket()?,
+                b'"' => self.read_string()?,
+                _ => self.read_other()?,
             }
         }
 
         if self.wrappers.is_empty() || self.damaged_line.is_some() {
             return Ok(());
         }
-        self.report(
+        self.report_invalid(
             self.window.line(),
             "the text ends before its brackets are closed, so the file is incomplete",
         )
     }
 
+    /// The cost of the search since the last event, in bytes.
+    fn fruitless_work(&self) -> u64 {
+        self.window.work() - self.work_at_last_event + self.invalid_since_last_event * INVALID_COST
+    }
+
     /// Reads an object, as an event or as the start of a wrapper.
-    fn object(&mut self) -> io::Result<()> {
+    fn read_object(&mut self) -> io::Result<()> {
         match self.window.parse::<EventKeys>(self.sink)? {
-            Parsed::Value(keys, length) if keys.is_event() => self.event(length),
-            Parsed::Value(_, length) => self.open(WrapperKind::Object, Some(self.window.next(length))),
+            Parsed::Value(keys, length) if keys.is_event() => self.emit_event(length),
+            Parsed::Value(_, length) => {
+                self.open_wrapper(WrapperKind::Object, Some(self.window.next(length)))
+            }
             // An object that does not fit into the window can still be searched as a wrapper.
-            Parsed::TooLong if !self.window.begins_like_event() => self.open(WrapperKind::Object, None),
-            Parsed::TooLong => self.damage(&format!("the event is longer than {} MiB", ENTRY_MAX >> 20)),
-            Parsed::Cut => self.damage("the text ends in the middle of an object, so the file is incomplete"),
-            Parsed::Invalid(why) => self.damage(&format!("this is not JSON: {why}")),
+            Parsed::TooLong if !self.window.begins_like_event() => {
+                self.open_wrapper(WrapperKind::Object, None)
+            }
+            Parsed::TooLong => {
+                self.report_damage(&format!("the event is longer than {} MiB", ENTRY_MAX >> 20))
+            }
+            Parsed::Cut => {
+                self.report_damage("the text ends in the middle of an object, so the file is incomplete")
+            }
+            Parsed::Invalid(why) => self.report_damage(&format!("this is not JSON: {why}")),
         }
     }
 
     /// Passes the next `length` bytes to the sink as an event.
-    fn event(&mut self, length: usize) -> io::Result<()> {
+    fn emit_event(&mut self, length: usize) -> io::Result<()> {
         self.sink
             .add(self.window.line(), Ok(self.window.text(self.window.next(length))))?;
-        self.found_event(length);
+        self.skip_event(length);
         Ok(())
     }
 
-    /// Moves past an event of this length, which ends any damage and restarts the count towards `GAP_MAX`.
-    fn found_event(&mut self, length: usize) {
+    /// Moves past an event of this length, which ends any damage and restarts the count towards `FRUITLESS_WORK_MAX`.
+    fn skip_event(&mut self, length: usize) {
         self.window.skip(length);
         self.damaged_line = None;
-        self.gap_start = self.window.work().into();
+        self.work_at_last_event = self.window.work();
+        self.invalid_since_last_event = 0;
         self.entries += 1;
     }
 
     /// Enters the wrapper that begins at the next byte.
-    fn open(&mut self, kind: WrapperKind, text: Option<Range<usize>>) -> io::Result<()> {
+    fn open_wrapper(&mut self, kind: WrapperKind, text: Option<Range<usize>>) -> io::Result<()> {
         let is_in_message = self.wrappers.last().is_some_and(|wrapper| {
             matches!(
                 wrapper.kind,
@@ -226,7 +241,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
         });
         if kind == WrapperKind::Array && is_in_message && self.window.is_at_line_start() {
             // The message on the line before was cut off.
-            self.close_last()?;
+            self.close_wrapper()?;
         }
 
         if self.wrappers.len() >= DEPTH_MAX {
@@ -247,17 +262,15 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
         Ok(())
     }
 
-    /// Marks the innermost wrapper as not empty. Returns it if it is an array and the next value is its first, because
-    /// that value decides whether the array is a message.
-    fn note_value(&mut self) -> Option<&mut Wrapper> {
-        let wrapper = self.wrappers.last_mut()?;
-        let is_first = std::mem::take(&mut wrapper.is_empty) && wrapper.entries_before == self.entries;
-        (is_first && wrapper.kind == WrapperKind::Array).then_some(wrapper)
+    /// Marks the innermost wrapper as not empty.
+    fn note_value(&mut self) {
+        if let Some(wrapper) = self.wrappers.last_mut() {
+            wrapper.is_empty = false;
+        }
     }
 
-    /// Handles a closing bracket.
-    fn close(&mut self) -> io::Result<()> {
-        self.close_last()?;
+    fn read_closing_bracket(&mut self) -> io::Result<()> {
+        self.close_wrapper()?;
         self.window.skip(1);
         Ok(())
     }
@@ -265,7 +278,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
     /// Leaves the innermost wrapper. If it had no entry, and stands where an event is expected, it is reported.
     ///
     /// For example, `{"a":1}` and `[1]` are reported at the top level, but `[]` and `["EOSE","x"]` are not.
-    fn close_last(&mut self) -> io::Result<()> {
+    fn close_wrapper(&mut self) -> io::Result<()> {
         let Some(wrapper) = self
             .wrappers
             .pop()
@@ -291,20 +304,22 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
             // Other messages and empty arrays are not expected to have events.
             (WrapperKind::OtherMessage, _) => Ok(()),
             (WrapperKind::Array, _) if wrapper.is_empty => Ok(()),
-            _ if self.wrappers.is_empty() => self.report(wrapper.line, "there is no event in this JSON"),
+            _ if self.wrappers.is_empty() => {
+                self.report_invalid(wrapper.line, "there is no event in this JSON")
+            }
             _ => Ok(()),
         }
     }
 
     /// Reads a string. It may name a message, or be an event that was encoded twice.
-    fn string(&mut self) -> io::Result<()> {
+    fn read_string(&mut self) -> io::Result<()> {
         let length = match self.window.parse::<IgnoredAny>(self.sink)? {
             Parsed::Value(_, length) => length,
             Parsed::TooLong => {
-                return self.damage(&format!("the string is longer than {} MiB", ENTRY_MAX >> 20));
+                return self.report_damage(&format!("the string is longer than {} MiB", ENTRY_MAX >> 20));
             }
             Parsed::Cut | Parsed::Invalid(_) => {
-                return self.damage("this is not JSON: a string is malformed or cut off");
+                return self.report_damage("this is not JSON: a string is malformed or cut off");
             }
         };
 
@@ -316,12 +331,12 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
                 .is_ok_and(EventKeys::is_event)
         {
             self.sink.add(self.window.line(), Ok(json.as_bytes()))?;
-            self.found_event(length);
+            self.skip_event(length);
             return Ok(());
         }
 
         if self.wrappers.is_empty() {
-            return self.damage("expected an event, which is a JSON object");
+            return self.report_damage("expected an event, which is a JSON object");
         }
 
         // An array that begins with a verb, such as `EVENT` or `NEG-MSG`, is a message of the protocol.
@@ -332,15 +347,21 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
         } else {
             WrapperKind::OtherMessage
         };
-        if let Some(wrapper) = self.note_value().filter(|_| is_verb) {
+        if is_verb
+            && let Some(wrapper) = self.wrappers.last_mut()
+            && wrapper.kind == WrapperKind::Array
+            && wrapper.is_empty
+            && wrapper.entries_before == self.entries
+        {
             wrapper.kind = kind;
         }
+        self.note_value();
         self.window.skip(length);
         Ok(())
     }
 
     /// Reads anything else: a number or a literal in a wrapper, or text around the JSON.
-    fn word(&mut self) -> io::Result<()> {
+    fn read_other(&mut self) -> io::Result<()> {
         let text = self.window.ahead(PREFIX_MAX, self.sink)?;
         if text.starts_with("\u{feff}".as_bytes()) {
             // A byte order mark occurs in the middle if files were concatenated.
@@ -367,22 +388,22 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
         match (0..text.len()).find(|at| matches!(text[*at], b'"' | 0) || begins_json(&text[*at..])) {
             Some(json) if begins_json(&text[json..]) && !is_comment => self.window.skip(json),
             _ if is_chatter => self.window.skip_line(self.sink, ENTRY_MAX)?,
-            _ => self.damage("expected an event, which is a JSON object")?,
+            _ => self.report_damage("expected an event, which is a JSON object")?,
         }
         Ok(())
     }
 
-    /// Reports malformed text at the next byte, and begins to [`recover`](Self::recover).
-    fn damage(&mut self, reason: &str) -> io::Result<()> {
+    /// Reports malformed text at the next byte, and begins to [skip it](Self::skip_damage).
+    fn report_damage(&mut self, reason: &str) -> io::Result<()> {
         let line = self.window.line();
         // Each ASCII character of UTF-16 or UTF-32 has a zero among its first two bytes.
         let has_zero = self.window.ahead(2, self.sink)?.contains(&0);
         self.damaged_line = Some(line);
         self.window.skip(1);
         if has_zero {
-            self.report(line, &EncodingError::ZeroBytes.to_string())
+            self.report_invalid(line, &EncodingError::ZeroBytes.to_string())
         } else {
-            self.report(line, reason)
+            self.report_invalid(line, reason)
         }
     }
 
@@ -390,7 +411,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
     ///
     /// The damage ends at the next event, or at the next line that begins with neither white space nor a closing
     /// bracket. Lines that do begin so probably continue the damaged, pretty-printed value.
-    fn recover(&mut self, byte: u8, line: u64) -> io::Result<()> {
+    fn skip_damage(&mut self, byte: u8, line: u64) -> io::Result<()> {
         if self.window.is_at_line_start() && !matches!(byte, b' ' | b'\t' | b'\r' | b'\n' | b'}' | b']') {
             // The wrappers that began on the damaged line or later are abandoned.
             self.wrappers.retain(|wrapper| wrapper.line < line);
@@ -399,7 +420,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
             && let Parsed::Value(keys, length) = self.window.parse::<EventKeys>(self.sink)?
             && keys.is_event()
         {
-            self.event(length)?;
+            self.emit_event(length)?;
         } else {
             self.window.skip_to(|byte| matches!(byte, b'{' | b'\n'));
         }
@@ -407,7 +428,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
     }
 
     /// Reports an invalid entry, unless its line was already reported.
-    fn report(&mut self, line: u64, reason: &str) -> io::Result<()> {
+    fn report_invalid(&mut self, line: u64, reason: &str) -> io::Result<()> {
         let is_new = line != self.last_reported_line;
         self.count_invalid(line);
         if is_new {
@@ -420,6 +441,6 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
     fn count_invalid(&mut self, line: u64) {
         self.last_reported_line = line;
         self.entries += 1;
-        self.gap_start -= i128::from(INVALID_COST);
+        self.invalid_since_last_event += 1;
     }
 }

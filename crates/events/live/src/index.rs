@@ -4,7 +4,11 @@
 //! subscriber records the bucket as an `Entry`. These two always hold each other's position, so removing a subscriber
 //! needs no search.
 //!
+//! A subscriber is known inside the index by its *slot*, a small number that is reused.
+//!
 //! Each lookup has a number, and stamps what it visits with that number, so that it reports each subscriber once.
+
+mod entry_counts;
 
 use std::{
     collections::{HashMap, HashSet, hash_map},
@@ -13,6 +17,8 @@ use std::{
 };
 
 use esker_nostr::{EventFields, Filter, TagCondition};
+
+use self::entry_counts::EntryCounts;
 
 /// An inverted index of filters, by the values that an event must have (LIVE-01). `S` is the caller's id of a
 /// subscriber, which has a set of filters.
@@ -29,9 +35,9 @@ pub struct FilterIndex<S> {
     // chance collision costs one candidate that does not match.
     hasher: RandomState,
     buckets: HashMap<u64, Bucket, BuildHasherDefault<IdentityHasher>>,
-    // `visits` and `entries` are indexed by slot. A lookup reads only `visits`, so keeping them apart lets
+    // `subscribers` and `entries` are indexed by slot. A lookup reads only `subscribers`, so keeping them apart lets
     // more of them fit into the CPU's cache.
-    visits: Vec<Visit<S>>,
+    subscribers: Vec<StampedSubscriber<S>>,
     entries: Vec<Vec<Entry>>,
     free_slots: Vec<u32>,
     slots: HashMap<S, u32>,
@@ -63,7 +69,7 @@ struct Member {
 }
 
 /// A subscriber, and the number of the last lookup that reported it.
-struct Visit<S> {
+struct StampedSubscriber<S> {
     subscriber: S,
     stamp: u64,
 }
@@ -111,7 +117,7 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
         Self {
             hasher: RandomState::new(),
             buckets: HashMap::default(),
-            visits: Vec::new(),
+            subscribers: Vec::new(),
             entries: Vec::new(),
             free_slots: Vec::new(),
             slots: HashMap::new(),
@@ -126,7 +132,7 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
     pub fn register(&mut self, filters: &[Filter], subscriber: S) {
         let mut keys = Vec::new();
         for filter in filters {
-            keys_of(&self.hasher, filter, &mut keys);
+            append_keys(&self.hasher, filter, &mut keys);
         }
         self.add_entries(keys, subscriber);
     }
@@ -156,7 +162,7 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
         let Self {
             hasher,
             buckets,
-            visits,
+            subscribers,
             counts,
             lookup_number,
             ..
@@ -180,10 +186,10 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
                 {
                     *touched += 1;
                 }
-                let visit = &mut visits[member.slot as usize];
-                if visit.stamp != *lookup_number {
-                    visit.stamp = *lookup_number;
-                    found(visit.subscriber);
+                let stamped = &mut subscribers[member.slot as usize];
+                if stamped.stamp != *lookup_number {
+                    stamped.stamp = *lookup_number;
+                    found(stamped.subscriber);
                 }
             }
         };
@@ -309,12 +315,12 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
     fn take_slot(&mut self, subscriber: S) -> u32 {
         // A reused slot can keep its old stamp, because every later lookup has a higher number.
         let slot = if let Some(slot) = self.free_slots.pop() {
-            self.visits[slot as usize].subscriber = subscriber;
+            self.subscribers[slot as usize].subscriber = subscriber;
             slot
         } else {
-            self.visits.push(Visit { subscriber, stamp: 0 });
+            self.subscribers.push(StampedSubscriber { subscriber, stamp: 0 });
             self.entries.push(Vec::new());
-            to_u32(self.visits.len() - 1)
+            to_u32(self.subscribers.len() - 1)
         };
         self.slots.insert(subscriber, slot);
         slot
@@ -341,7 +347,7 @@ impl Bucket {
 }
 
 /// Appends the keys of a filter's buckets: one for each value of its most selective dimension (LIVE-02).
-fn keys_of(hasher: &RandomState, filter: &Filter, keys: &mut Vec<BucketKey>) {
+fn append_keys(hasher: &RandomState, filter: &Filter, keys: &mut Vec<BucketKey>) {
     if filter.matches_nothing() {
         return;
     }
@@ -389,66 +395,6 @@ fn unindexed(hasher: &RandomState) -> BucketKey {
 
 fn to_u32(n: usize) -> u32 {
     u32::try_from(n).expect("an index holds fewer than four thousand million entries")
-}
-
-/// The number of entries in each dimension. It lets a lookup skip the values of an event that no filter asks
-/// for, which are most of its tags.
-struct EntryCounts {
-    ids: usize,
-    authors: usize,
-    kinds: usize,
-    unindexed: usize,
-    tags: usize,
-    // The tag entries by their ASCII name. The last element counts all other names.
-    names: [usize; 129],
-}
-
-impl Default for EntryCounts {
-    fn default() -> Self {
-        Self {
-            ids: 0,
-            authors: 0,
-            kinds: 0,
-            unindexed: 0,
-            tags: 0,
-            names: [0; 129],
-        }
-    }
-}
-
-impl EntryCounts {
-    fn any(&self, dimension: Dimension) -> bool {
-        let count = match dimension {
-            Dimension::Id => self.ids,
-            Dimension::Author => self.authors,
-            Dimension::Tag(name) => self.names[Self::name_index(name)],
-            Dimension::Kind => self.kinds,
-            Dimension::Unindexed => self.unindexed,
-        };
-        count > 0
-    }
-
-    fn any_tag(&self) -> bool {
-        self.tags > 0
-    }
-
-    fn change(&mut self, dimension: Dimension, by: isize) {
-        let count = match dimension {
-            Dimension::Id => &mut self.ids,
-            Dimension::Author => &mut self.authors,
-            Dimension::Tag(name) => {
-                self.tags = self.tags.wrapping_add_signed(by);
-                &mut self.names[Self::name_index(name)]
-            }
-            Dimension::Kind => &mut self.kinds,
-            Dimension::Unindexed => &mut self.unindexed,
-        };
-        *count = count.wrapping_add_signed(by);
-    }
-
-    fn name_index(name: char) -> usize {
-        if name.is_ascii() { name as usize } else { 128 }
-    }
 }
 
 /// A hasher that returns its key, because bucket keys are hashes already.

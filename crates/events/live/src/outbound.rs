@@ -96,17 +96,40 @@ struct BufferState {
     unanswered: Option<Box<Unanswered>>,
     /// The buffer's entry in the connection's memory account.
     memory: Charge,
-    /// Set once the buffer takes no more frames.
-    closing: Option<Closing>,
-    /// True if the waiting frames were dropped instead of sent.
-    is_aborted: bool,
+    phase: BufferPhase,
+}
+
+/// Only an open buffer takes frames. The first reason for closing it applies.
+enum BufferPhase {
+    Open,
+    /// The waiting frames are still sent.
+    Closed(Closing),
+    /// The waiting frames were dropped.
+    Aborted(Closing),
+}
+
+impl BufferPhase {
+    fn is_open(&self) -> bool {
+        matches!(self, Self::Open)
+    }
+
+    fn closing(&self) -> Option<&Closing> {
+        match self {
+            Self::Open => None,
+            Self::Closed(closing) | Self::Aborted(closing) => Some(closing),
+        }
+    }
+
+    fn abort(&mut self, closing: Closing) {
+        *self = Self::Aborted(self.closing().cloned().unwrap_or(closing));
+    }
 }
 
 /// The space reserved for live events that subscriptions hold back until their stored events are sent.
-#[derive(Default)]
-struct ReservedSpace {
-    frames: usize,
-    bytes: usize,
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ReservedSpace {
+    pub(crate) frames: usize,
+    pub(crate) bytes: usize,
 }
 
 /// The permit to fill an [`Outbound`]. Its holder keeps it until the frames are pushed.
@@ -130,8 +153,7 @@ impl Outbound {
                 reserved: ReservedSpace::default(),
                 unanswered: None,
                 memory: Charge::new(&account),
-                closing: None,
-                is_aborted: false,
+                phase: BufferPhase::Open,
             }),
             account,
             ready: Notify::new(),
@@ -169,7 +191,7 @@ impl Outbound {
     /// Appends frames, all under one lock. `false` if one will not be sent.
     pub(crate) fn push_all(&self, frames: impl IntoIterator<Item = Frame>) -> bool {
         let mut state = self.lock();
-        if state.closing.is_some() {
+        if !state.phase.is_open() {
             return false;
         }
 
@@ -180,7 +202,7 @@ impl Outbound {
             }
             state.append(frame);
         }
-        state.charge();
+        state.update_charge();
 
         let wake = was_empty && !state.queue.is_empty();
         drop(state);
@@ -199,8 +221,8 @@ impl Outbound {
     /// [`push`](Self::push) does.
     pub fn answer(&self, id: EventId, answer: Frame) -> bool {
         let mut state = self.lock();
-        let waited = state.answered(id);
-        if state.closing.is_some() {
+        let waited = state.release_answered(id);
+        if !state.phase.is_open() {
             return false;
         }
         if !state.fits(&self.limits, answer.len()) {
@@ -211,7 +233,7 @@ impl Outbound {
         state.append(answer);
         // These frames are already counted in `bytes`.
         state.queue.extend(waited);
-        state.charge();
+        state.update_charge();
 
         drop(state);
         if was_empty {
@@ -254,7 +276,7 @@ impl Outbound {
         loop {
             {
                 let state = self.lock();
-                if state.closing.is_some() {
+                if !state.phase.is_open() {
                     return None;
                 }
                 if state.has_free_space(&self.limits) {
@@ -268,10 +290,12 @@ impl Outbound {
     /// Closes the connection after the waiting frames are sent. If it is closed twice, the first reason applies.
     pub fn close(&self, code: u16, reason: impl Into<Cow<'static, str>>) {
         let mut state = self.lock();
-        state.closing.get_or_insert_with(|| Closing {
-            code,
-            reason: reason.into(),
-        });
+        if state.phase.is_open() {
+            state.phase = BufferPhase::Closed(Closing {
+                code,
+                reason: reason.into(),
+            });
+        }
         self.notify_end(state);
     }
 
@@ -291,7 +315,7 @@ impl Outbound {
     pub async fn aborted(&self) {
         loop {
             let notified = self.aborted.notified();
-            if self.lock().is_aborted {
+            if matches!(self.lock().phase, BufferPhase::Aborted(_)) {
                 return;
             }
             notified.await;
@@ -300,12 +324,12 @@ impl Outbound {
 
     /// `true` once the buffer takes no more frames.
     pub fn is_closed(&self) -> bool {
-        self.lock().closing.is_some()
+        !self.lock().phase.is_open()
     }
 
     /// The close frame, once the buffer is closed.
     pub fn closing(&self) -> Option<Closing> {
-        self.lock().closing.clone()
+        self.lock().phase.closing().cloned()
     }
 
     /// The number of frames that are ready to be sent. Frames that wait for an `OK` or are held back do not count.
@@ -327,7 +351,7 @@ impl Outbound {
     /// Reserves space for an event that is held back. `false` as for [`push`](Self::push).
     pub(crate) fn reserve(&self, bytes: usize) -> bool {
         let mut state = self.lock();
-        if state.closing.is_some() {
+        if !state.phase.is_open() {
             return false;
         }
         if !state.fits(&self.limits, bytes) {
@@ -336,16 +360,16 @@ impl Outbound {
 
         state.reserved.frames += 1;
         state.reserved.bytes += bytes;
-        state.charge();
+        state.update_charge();
         true
     }
 
     /// Frees the space of events that were held back.
-    pub(crate) fn release(&self, frames: usize, bytes: usize) {
+    pub(crate) fn release(&self, ReservedSpace { frames, bytes }: ReservedSpace) {
         let mut state = self.lock();
         state.reserved.frames -= frames;
         state.reserved.bytes -= bytes;
-        state.charge();
+        state.update_charge();
     }
 
     /// Appends events that were held back, in their reserved space.
@@ -354,11 +378,11 @@ impl Outbound {
         for frame in frames {
             state.reserved.frames -= 1;
             state.reserved.bytes -= frame.len();
-            if state.closing.is_none() {
+            if state.phase.is_open() {
                 state.append(frame);
             }
         }
-        state.charge();
+        state.update_charge();
 
         drop(state);
         self.ready.notify_one();
@@ -368,7 +392,7 @@ impl Outbound {
     fn take(&self, into: &mut Vec<Frame>, max_bytes: usize) -> Option<Result<(), Closing>> {
         let mut state = self.lock();
         if state.queue.is_empty() {
-            return state.closing.clone().map(Err);
+            return state.phase.closing().cloned().map(Err);
         }
 
         let mut taken = 0;
@@ -383,7 +407,7 @@ impl Outbound {
             into.push(frame);
         }
 
-        state.charge();
+        state.update_charge();
         if state.queue.is_empty() && state.queue.capacity() > KEPT_CAPACITY {
             state.queue = VecDeque::new();
         }
@@ -408,14 +432,13 @@ impl Outbound {
 
     /// Closes the buffer, and drops its frames instead of sending them.
     fn end_at_once(&self, mut state: MutexGuard<'_, BufferState>, closing: Closing) {
-        state.closing.get_or_insert(closing);
-        state.is_aborted = true;
+        state.phase.abort(closing);
         state.bytes = 0;
         state.shared_bytes = 0;
 
         // The frames are freed after the lock is released, so that producers do not wait for that.
         let dropped = (std::mem::take(&mut state.queue), state.unanswered.take());
-        state.charge();
+        state.update_charge();
         self.notify_end(state);
         self.aborted.notify_waiters();
         drop(dropped);
@@ -468,7 +491,7 @@ impl BufferState {
     }
 
     /// Notes an answer, and returns the frames that waited for it.
-    fn answered(&mut self, id: EventId) -> Vec<Frame> {
+    fn release_answered(&mut self, id: EventId) -> Vec<Frame> {
         let Some(events) = &mut self.unanswered else {
             return Vec::new();
         };
@@ -480,7 +503,7 @@ impl BufferState {
     }
 
     /// Updates the memory charge. Live events count once in the budget, however many connections keep them.
-    fn charge(&mut self) {
+    fn update_charge(&mut self) {
         let frames = self.frames() * size_of::<Frame>();
         let own = frames + self.bytes - self.shared_bytes;
         // Events that are held back are always live, so their bytes are shared.

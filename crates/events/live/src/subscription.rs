@@ -2,12 +2,14 @@
 //!
 //! A live event that is held back stays in the subscription, but reserves its space with `Outbound::reserve`. Later
 //! `Outbound::push_reserved` fills that space, or `Outbound::release` frees it.
+//!
+//! Two variants build on that. A subscription to changes may hold its live events back until they are durable
+//! ([`Subscription::after_flushes`]). A `REQ` that reuses an id takes over from its predecessor without a gap
+//! ([`Subscription::replacing`]).
 
-use std::{
-    cmp::Reverse,
-    collections::BinaryHeap,
-    sync::{Arc, Mutex, MutexGuard},
-};
+mod sent_offsets;
+
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use esker_nostr::{
@@ -16,7 +18,8 @@ use esker_nostr::{
 };
 use tokio::sync::watch;
 
-use crate::{Frame, Outbound, Sink};
+use self::sent_offsets::SentOffsets;
+use crate::{Frame, Outbound, Sink, outbound::ReservedSpace};
 
 /// One `REQ`: it sends the stored events, `EOSE`, then the live events, each event once, whatever the timing.
 ///
@@ -37,7 +40,7 @@ pub struct Subscription {
     /// True for a subscription to changes (`CHANGES`), whose messages have the event's offset after the head.
     has_offsets: bool,
     /// Publishes the newest offset that waits for a flush. `None` if live events need not be durable.
-    unflushed: Option<watch::Sender<i64>>,
+    flush_requests: Option<watch::Sender<i64>>,
     outbound: Arc<Outbound>,
     state: Mutex<SubscriptionState>,
 }
@@ -50,13 +53,7 @@ struct SubscriptionState {
     /// The subscription that this one replaces once it is in force.
     predecessor: Option<Arc<Subscription>>,
     on_in_force: Option<InForceCallback>,
-    /// The offsets of sent stored events that may still be dispatched.
-    sent: BinaryHeap<Reverse<i64>>,
-    /// Set for a subscription to changes, once it has read the log up to this offset. Live events up to it are
-    /// duplicates, so `sent` is not needed.
-    complete_to: Option<i64>,
-    /// The last offset that was dispatched before the subscription came into force. `None` while that is unknown.
-    dispatched_before: Option<i64>,
+    sent: SentOffsets,
     /// Live events up to this offset may be sent. It is `i64::MAX` if they need not wait for a flush.
     flushed_to: i64,
     /// The live events that wait for the end of the stored events or for a flush, in the order of their arrival.
@@ -86,16 +83,14 @@ impl Subscription {
             id: id.into(),
             head: Frame::head(id),
             has_offsets: false,
-            unflushed: None,
+            flush_requests: None,
             outbound,
             state: Mutex::new(SubscriptionState {
                 phase: Phase::Stored,
                 is_replaced: false,
                 predecessor: None,
                 on_in_force: None,
-                sent: BinaryHeap::new(),
-                complete_to: None,
-                dispatched_before: None,
+                sent: SentOffsets::default(),
                 flushed_to: i64::MAX,
                 held: Vec::new(),
             }),
@@ -114,7 +109,7 @@ impl Subscription {
     /// saves that offset (STORE-L08). `unflushed` gets the newest offset that waits.
     #[must_use]
     pub fn after_flushes(mut self, unflushed: watch::Sender<i64>) -> Self {
-        self.unflushed = Some(unflushed);
+        self.flush_requests = Some(unflushed);
         self.lock().flushed_to = 0;
         self
     }
@@ -168,20 +163,12 @@ impl Subscription {
     /// `false` if the query should end, because the subscription has ended.
     pub fn stored(&self, events: impl IntoIterator<Item = (i64, Bytes)>) -> bool {
         let mut state = self.lock();
-        if state.phase != Phase::Stored || state.is_replaced {
+        if !state.takes_stored() {
             return false;
         }
 
-        let SubscriptionState {
-            sent,
-            dispatched_before,
-            ..
-        } = &mut *state;
         let pushed = self.outbound.push_all(events.into_iter().map(|(offset, body)| {
-            // An event that was dispatched before the registration cannot come again as a live one.
-            if dispatched_before.is_none_or(|last| offset > last) {
-                sent.push(Reverse(offset));
-            }
+            state.sent.add(offset);
             Frame::Event {
                 head: self.head_at(Some(offset)),
                 body,
@@ -208,7 +195,7 @@ impl Subscription {
     /// Ends the stored part of a successor whose client has its `EOSE` already.
     pub fn stored_done_without_eose(&self) {
         let mut state = self.lock();
-        if state.phase == Phase::Stored && !state.is_replaced {
+        if state.takes_stored() {
             state.phase = Phase::Live;
             self.send_held(&mut state);
         }
@@ -223,7 +210,7 @@ impl Subscription {
     /// subscription has ended or was replaced.
     fn end_stored(&self, message: &RelayMessage<'_>, complete_to: Option<i64>) -> bool {
         let mut state = self.lock();
-        if state.phase != Phase::Stored || state.is_replaced {
+        if !state.takes_stored() {
             return false;
         }
         if !self.outbound.push(Frame::Text(message.to_json())) {
@@ -232,7 +219,7 @@ impl Subscription {
         }
 
         state.phase = Phase::Live;
-        state.complete_to = complete_to;
+        state.sent.complete_to = complete_to;
         self.send_held(&mut state);
         true
     }
@@ -252,10 +239,10 @@ impl Subscription {
         let later = state.held.split_off(flushed);
         let held = std::mem::replace(&mut state.held, later);
 
-        let (duplicates, held): (Vec<_>, Vec<_>) =
-            held.into_iter().partition(|held| state.was_sent(held.offset));
-        let (frames, bytes) = measure(duplicates.into_iter().map(|held| held.frame));
-        self.outbound.release(frames, bytes);
+        let (duplicates, held): (Vec<_>, Vec<_>) = held
+            .into_iter()
+            .partition(|held| state.sent.take_duplicate(held.offset));
+        self.discard(duplicates);
         self.outbound
             .push_reserved(held.into_iter().map(|held| held.frame));
     }
@@ -285,11 +272,18 @@ impl Subscription {
         }
     }
 
-    /// Ends only this subscription, and frees the space that its held events have reserved.
+    /// Ends only this subscription.
     fn end_alone(&self, state: &mut SubscriptionState) {
         state.phase = Phase::Cancelled;
-        let (frames, bytes) = measure(std::mem::take(&mut state.held).into_iter().map(|held| held.frame));
-        self.outbound.release(frames, bytes);
+        self.discard(std::mem::take(&mut state.held));
+    }
+
+    /// Drops events that were held back, and frees their reserved space.
+    fn discard(&self, events: Vec<HeldEvent>) {
+        self.outbound.release(ReservedSpace {
+            frames: events.len(),
+            bytes: events.into_iter().map(|held| held.frame.len()).sum(),
+        });
     }
 
     /// Returns the head of the frame for the event at this offset.
@@ -308,25 +302,8 @@ impl Subscription {
 }
 
 impl SubscriptionState {
-    /// `true` if a live event was sent as a stored one already. Offsets come in ascending order, so this also
-    /// forgets the smaller ones.
-    fn was_sent(&mut self, offset: Option<i64>) -> bool {
-        let Some(offset) = offset else { return false };
-
-        // `complete_to` decides if it is set. Otherwise an empty `sent` means that there are no duplicates.
-        if self.sent.is_empty() || self.complete_to.is_some() {
-            return self.complete_to.is_some_and(|end| offset <= end);
-        }
-
-        // Pop all offsets up to this one. If `sent` has this offset, it is popped last.
-        let mut found = false;
-        while self.sent.peek().is_some_and(|smallest| smallest.0 <= offset) {
-            found = self.sent.pop() == Some(Reverse(offset));
-        }
-        if self.sent.is_empty() {
-            self.sent.shrink_to_fit();
-        }
-        found
+    fn takes_stored(&self) -> bool {
+        self.phase == Phase::Stored && !self.is_replaced
     }
 }
 
@@ -334,12 +311,7 @@ impl Sink for Subscription {
     fn in_force(&self, last: Option<i64>) {
         let (predecessor, on_in_force) = {
             let mut state = self.lock();
-            state.dispatched_before = last;
-            // The events up to `last` will not be delivered to this subscription, so they cannot become duplicates.
-            if let Some(last) = last {
-                state.sent.retain(|sent| sent.0 > last);
-                state.sent.shrink_to_fit();
-            }
+            state.sent.begin_live_after(last);
             (state.predecessor.take(), state.on_in_force.take())
         };
 
@@ -358,7 +330,9 @@ impl Sink for Subscription {
         }
 
         let mut state = self.lock();
-        if state.phase == Phase::Cancelled || (state.phase == Phase::Live && state.was_sent(offset)) {
+        if state.phase == Phase::Cancelled
+            || (state.phase == Phase::Live && state.sent.take_duplicate(offset))
+        {
             return;
         }
 
@@ -369,14 +343,14 @@ impl Sink for Subscription {
         };
         // Send the event at once, or reserve space and hold it back. Both fail if the connection's buffer is closed
         // or full.
-        let taken = if state.phase == Phase::Live && self.unflushed.is_none() {
+        let taken = if state.phase == Phase::Live && self.flush_requests.is_none() {
             self.outbound.push(frame)
         } else {
             let is_reserved = self.outbound.reserve(frame.len());
             if is_reserved {
                 state.held.push(HeldEvent { offset, frame });
-                if let Some((unflushed, offset)) = self.unflushed.as_ref().zip(offset) {
-                    unflushed.send_replace(offset);
+                if let Some((requests, offset)) = self.flush_requests.as_ref().zip(offset) {
+                    requests.send_replace(offset);
                 }
             }
             is_reserved
@@ -391,9 +365,4 @@ impl Drop for Subscription {
     fn drop(&mut self) {
         self.cancel();
     }
-}
-
-/// Returns the number of frames, and their total size in bytes.
-fn measure(frames: impl Iterator<Item = Frame>) -> (usize, usize) {
-    frames.fold((0, 0), |(frames, bytes), frame| (frames + 1, bytes + frame.len()))
 }

@@ -1,5 +1,9 @@
 //! The dispatcher's thread, which applies the queue's commands in order.
 //!
+//! Each registration has a *slot*, a number that the queue assigns. It enters the filter index only before the next
+//! commit, or at the end of the commands at hand, and later still if its filters are wide. For each event, the index
+//! proposes slots, whose filters then decide.
+//!
 //! A panic in matching or delivering, or an observation whose channel is full, ends only that registration.
 
 use std::{
@@ -63,8 +67,8 @@ pub(super) struct Dispatch<'a> {
     pub(super) entries: Vec<Option<Entry>>,
     /// The slots that are not in the index yet. A subscription that is closed at once never gets there.
     new_slots: HashSet<u32>,
-    /// The slots whose indexing is deferred, oldest first, each with the value of `dispatched_events` at its start.
-    deferred: VecDeque<(u32, u64)>,
+    /// The slots whose indexing is deferred, oldest first.
+    deferred: VecDeque<DeferredSlot>,
     dispatched_events: u64,
     /// The slots of observers.
     observers: Vec<u32>,
@@ -82,8 +86,14 @@ pub(super) struct Entry {
     target: Target,
 }
 
+struct DeferredSlot {
+    slot: u32,
+    /// The value of `Dispatch::dispatched_events` at which it is indexed.
+    due: u64,
+}
+
 /// What became of an event at a registration that the index has proposed.
-enum Attempt {
+enum DeliveryOutcome {
     NoMatch,
     Delivered,
     /// The observation's channel is full.
@@ -127,51 +137,57 @@ impl<'a> Dispatch<'a> {
                 replaced,
             } => {
                 if let Some(replaced) = replaced {
-                    self.unregister(replaced);
-                    self.freed_slots.push(replaced);
+                    self.free(replaced);
                 }
-
-                let index = slot as usize;
-                if self.entries.len() <= index {
-                    self.entries.resize_with(index + 1, || None);
-                }
-                self.new_slots.insert(slot);
-
-                if let Target::Sink(sink) = &target
-                    && catch_unwind(AssertUnwindSafe(|| sink.in_force(self.last_offset))).is_err()
-                {
-                    self.queue.counters.panics.add(1);
-                    self.failed.push(slot);
-                }
-
-                if let Target::Observer(_) = &target {
-                    self.observers.push(slot);
-                }
-                self.entries[index] = Some(Entry { matcher, target });
-                self.unregister_failed();
+                self.register(slot, matcher, target);
             }
-            Command::Unregister(slot) => {
-                self.unregister(slot);
-                self.freed_slots.push(slot);
-            }
-            // The database has failed over, and may have lost changes that observers have seen. They all end as
-            // lagged, so that their readers load their views again.
-            Command::FailOver => {
-                for slot in self.observers.clone() {
-                    if let Some(Entry {
-                        target: Target::Observer(observer),
-                        ..
-                    }) = &self.entries[slot as usize]
-                    {
-                        observer.mark_lagged();
-                    }
-                    self.unregister(slot);
-                }
-            }
+            Command::Unregister(slot) => self.free(slot),
+            Command::FailOver => self.end_observers_as_lagged(),
             Command::Flush(done) => {
                 // An error means that the caller no longer waits.
                 let _ = done.send(());
             }
+        }
+    }
+
+    fn register(&mut self, slot: u32, matcher: Matcher, target: Target) {
+        let index = slot as usize;
+        if self.entries.len() <= index {
+            self.entries.resize_with(index + 1, || None);
+        }
+        self.new_slots.insert(slot);
+
+        if let Target::Sink(sink) = &target
+            && catch_unwind(AssertUnwindSafe(|| sink.in_force(self.last_offset))).is_err()
+        {
+            self.queue.counters.panics.add(1);
+            self.failed.push(slot);
+        }
+
+        if let Target::Observer(_) = &target {
+            self.observers.push(slot);
+        }
+        self.entries[index] = Some(Entry { matcher, target });
+        self.unregister_failed();
+    }
+
+    /// Removes a registration, and lets the queue reuse its slot.
+    fn free(&mut self, slot: u32) {
+        self.unregister(slot);
+        self.freed_slots.push(slot);
+    }
+
+    /// A fail-over may have lost changes that observers have seen. As lagged ones, their readers load their views again.
+    fn end_observers_as_lagged(&mut self) {
+        for slot in self.observers.clone() {
+            if let Some(Entry {
+                target: Target::Observer(observer),
+                ..
+            }) = &self.entries[slot as usize]
+            {
+                observer.mark_lagged();
+            }
+            self.unregister(slot);
         }
     }
 
@@ -184,7 +200,10 @@ impl<'a> Dispatch<'a> {
             let filters = entry.matcher.filters();
             if self.deferred.len() < MAX_DEFERRED && is_wide(filters) {
                 self.index.register_unindexed(slot);
-                self.deferred.push_back((slot, self.dispatched_events));
+                self.deferred.push_back(DeferredSlot {
+                    slot,
+                    due: self.dispatched_events + DEFERRAL_EVENTS,
+                });
             } else {
                 self.index.register(filters, slot);
             }
@@ -193,9 +212,9 @@ impl<'a> Dispatch<'a> {
 
     /// Indexes the wide registrations that have outlived their deferral.
     fn index_deferred(&mut self) {
-        while let Some((slot, _)) = self
+        while let Some(DeferredSlot { slot, .. }) = self
             .deferred
-            .pop_front_if(|(_, began)| self.dispatched_events - *began >= DEFERRAL_EVENTS)
+            .pop_front_if(|deferred| deferred.due <= self.dispatched_events)
         {
             self.index.unregister(slot);
             if let Some(entry) = &self.entries[slot as usize] {
@@ -228,31 +247,35 @@ impl<'a> Dispatch<'a> {
                 return;
             };
 
-            let attempt = catch_unwind(AssertUnwindSafe(|| {
+            let outcome = catch_unwind(AssertUnwindSafe(|| {
                 if !entry.matcher.matches(&event) {
-                    return Attempt::NoMatch;
+                    return DeliveryOutcome::NoMatch;
                 }
                 matches += 1;
                 match &entry.target {
                     // A sink can decline a match, such as an event that its client may not see. It stays registered.
-                    Target::Sink(sink) if !sink.wants(&accepted.event) => Attempt::Delivered,
+                    Target::Sink(sink) if !sink.wants(&accepted.event) => DeliveryOutcome::Delivered,
                     Target::Sink(sink) => {
                         let body = body.get_or_insert_with(|| memory.share(accepted.event.json().clone()));
                         sink.deliver(accepted.offset, body);
-                        Attempt::Delivered
+                        DeliveryOutcome::Delivered
                     }
                     Target::Observer(observer) => {
                         let sent = observer.send(Change::Accepted(accepted.clone()));
                         counters.lagged.add(u64::from(!sent));
-                        if sent { Attempt::Delivered } else { Attempt::Lagged }
+                        if sent {
+                            DeliveryOutcome::Delivered
+                        } else {
+                            DeliveryOutcome::Lagged
+                        }
                     }
                 }
             }));
 
-            match attempt {
-                Ok(Attempt::NoMatch) => {}
-                Ok(Attempt::Delivered) => deliveries += 1,
-                Ok(Attempt::Lagged) => failed.push(slot),
+            match outcome {
+                Ok(DeliveryOutcome::NoMatch) => {}
+                Ok(DeliveryOutcome::Delivered) => deliveries += 1,
+                Ok(DeliveryOutcome::Lagged) => failed.push(slot),
                 Err(_) => {
                     counters.panics.add(1);
                     failed.push(slot);
@@ -338,7 +361,7 @@ impl<'a> Dispatch<'a> {
     /// Removes a registration, but does not free its slot. After a panic or a lag, the subscriber's `Registration`
     /// still holds the slot, and ends it later with `Command::Unregister`.
     fn unregister(&mut self, slot: u32) {
-        self.deferred.retain(|(other, _)| *other != slot);
+        self.deferred.retain(|deferred| deferred.slot != slot);
         self.index.unregister(slot);
         if let Some(entry) = self.entries.get_mut(slot as usize)
             && let Some(Entry {

@@ -433,7 +433,7 @@ fn live_05_churn_leaves_nothing_behind() {
         assert!(index.unregister(subscriber));
     }
     assert!(index.is_empty());
-    assert!(index.visits.len() <= 300, "slots are reused");
+    assert!(index.subscribers.len() <= 300, "slots are reused");
     assert!(index.entries.iter().all(|entries| entries.capacity() == 0));
     let counts = &index.counts;
     assert_eq!(

@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Closing, Outbound, OutboundLimits, SLOW_READER};
+use super::{Closing, Outbound, OutboundLimits, ReservedSpace, SLOW_READER};
 use crate::{Budget, Counters, Frame};
 
 struct Woken(AtomicUsize);
@@ -261,7 +261,7 @@ fn live_12_held_events_count_against_the_limits() {
     let (outbound, counters) = outbound(100, 4);
     assert!(outbound.reserve(1) && outbound.reserve(1));
     assert!(outbound.push(text("a")) && outbound.push(text("b")));
-    outbound.release(1, 1);
+    outbound.release(ReservedSpace { frames: 1, bytes: 1 });
     assert!(outbound.push(text("c")));
     outbound.push_reserved([text("h")]);
     assert_eq!(outbound.len(), 4);
@@ -276,7 +276,7 @@ fn live_12_held_events_count_against_the_limit_in_bytes() {
     let (outbound, counters) = outbound(10, 1000);
     assert!(outbound.reserve(4) && outbound.push(text("four")));
     // What is held counts for frames that are pushed, and the other way round.
-    outbound.release(1, 4);
+    outbound.release(ReservedSpace { frames: 1, bytes: 4 });
     assert!(outbound.push(text("f")) && outbound.reserve(5));
     assert_eq!(overflows(&counters), 0);
     assert!(!outbound.reserve(1));
@@ -305,12 +305,12 @@ fn live_17_waiting_frames_are_charged_to_the_connection_until_they_are_taken_or_
     assert_eq!(budget.used(), 100 + 2 * (3 * place + 1 + 4));
     assert!(taken(&first, 1).is_ready());
     assert_eq!(first.account().held(), 2 * place + 4 + 50);
-    first.release(1, 50);
+    first.release(ReservedSpace { frames: 1, bytes: 50 });
     assert!(taken(&first, 1).is_ready());
     assert_eq!(first.account().held(), 0);
     second.abort(1000, "");
     assert_eq!(second.account().held(), place + 50);
-    second.release(1, 50);
+    second.release(ReservedSpace { frames: 1, bytes: 50 });
     drop(live);
     assert_eq!(budget.used(), 0);
 }
