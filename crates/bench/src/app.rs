@@ -125,6 +125,12 @@ impl ConnectionSettings {
     }
 }
 
+struct MeasuredRelay {
+    url: String,
+    pid: Option<u32>,
+    heading_prefix: &'static str,
+}
+
 /// The state that all measurements of one relay share.
 struct AppBench {
     connection: ConnectionSettings,
@@ -138,7 +144,7 @@ struct AppBench {
 }
 
 /// The settings of a community whose only member is the first author of new notes.
-fn community() -> Vec<String> {
+fn community_settings() -> Vec<String> {
     let member = format!(
         "policy.allowed_authors={}",
         Keys::from_seed(FIRST_WRITER_SEED).public()
@@ -170,17 +176,34 @@ pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<
         .map(|_| User::new(&corpus_summary, &mut random))
         .collect();
 
-    let settings = if args.community { community() } else { Vec::new() };
+    let settings = if args.community {
+        community_settings()
+    } else {
+        Vec::new()
+    };
     let relay = Relay::start(program, &args.target, &settings, Some(&corpus)).await?;
 
     let bar = progress::count(None, program.json());
     bar.set_message("opening the app");
 
-    let own = (relay.url.clone(), args.pid.or(relay.process()));
+    let own = MeasuredRelay {
+        url: relay.url.clone(),
+        pid: args.pid.or(relay.process()),
+        heading_prefix: "",
+    };
+    let peer = args.peer.clone().map(|url| MeasuredRelay {
+        url,
+        pid: args.peer_pid,
+        heading_prefix: "peer: ",
+    });
     let mut columns = Vec::new();
     let mut headings = vec![String::new()];
-    let peer = args.peer.clone().map(|url| (url, args.peer_pid));
-    for ((url, pid), whose) in [own].into_iter().chain(peer).zip(["", "peer: "]) {
+    for MeasuredRelay {
+        url,
+        pid,
+        heading_prefix,
+    } in [own].into_iter().chain(peer)
+    {
         let bench = AppBench {
             connection: ConnectionSettings {
                 url: url.into(),
@@ -200,11 +223,28 @@ pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<
             measured = async { anyhow::Ok([bench.measure(1).await?, bench.measure(args.users).await?]) } => measured?,
             Err(error) = bench.publish_notes(args.notes) => return Err(error),
         });
-        headings.extend([format!("{whose}1 user"), format!("{} at once", args.users)]);
+        headings.extend([
+            format!("{heading_prefix}1 user"),
+            format!("{} at once", args.users),
+        ]);
     }
     bar.finish_and_clear();
     relay.stop().await?;
 
+    let rows = comparison_table(headings, &columns);
+    let (own_columns, peer_columns) = columns.split_at(2);
+    let peer = args
+        .peer
+        .map(|url| json!({ "url": url, "alone": peer_columns[0], "together": peer_columns[1] }));
+    let figures = json!({
+        "bench": "app", "url": args.target.url, "users": args.users, "alone": own_columns[0], "together": own_columns[1],
+        "peer": peer,
+    });
+    measure::report(program, args.target.out.as_deref(), &figures, &rows)
+}
+
+/// A table with one column for each measurement. It omits the figures that none of them has.
+fn comparison_table(headings: Vec<String>, columns: &[Value]) -> comfy_table::Table {
     let mut rows = table::new(headings);
     for (name, figure) in [
         ("first screens/s", "screens_per_second"),
@@ -225,14 +265,7 @@ pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<
             rows.add_row([name.to_owned()].into_iter().chain(cells));
         }
     }
-
-    let peer = args
-        .peer
-        .map(|url| json!({ "url": url, "alone": columns[2], "together": columns[3] }));
-    let figures = json!({
-        "bench": "app", "url": args.target.url, "users": args.users, "alone": columns[0], "together": columns[1], "peer": peer,
-    });
-    measure::report(program, args.target.out.as_deref(), &figures, &rows)
+    rows
 }
 
 impl AppBench {
@@ -258,7 +291,7 @@ impl AppBench {
         }
 
         // A browser's user must not have asked before, so each of the two measurements has half of the users.
-        let end = if self.connection.is_browser {
+        let screens_end = if self.connection.is_browser {
             self.next_screen.load(Ordering::Relaxed) + USERS / 2
         } else {
             usize::MAX
@@ -268,39 +301,17 @@ impl AppBench {
         let cpu_before = self.cpu();
         let accepted_notes = self.accepted_notes.load(Ordering::Relaxed);
         let mut tasks = JoinSet::new();
-        for mut kept in sockets {
-            let users = Arc::clone(&self.users);
-            let next_screen = Arc::clone(&self.next_screen);
-            let measurement_time = self.measurement_time;
-            let connection = self.connection.clone();
-            tasks.spawn(async move {
-                let mut tally = ScreenTotals::default();
-                // Open at least one screen, and stop when the time is over or the unused users run out.
-                while tally.screens == 0
-                    || began.elapsed() < measurement_time && next_screen.load(Ordering::Relaxed) < end
-                {
-                    let number = next_screen.fetch_add(1, Ordering::Relaxed);
-                    let opened = Instant::now();
-                    let socket = match &mut kept {
-                        Some(socket) => socket,
-                        None => &mut connection.connect().await?,
-                    };
-                    tally.events += users[number % USERS].open_app(socket, number).await?;
-                    tally.latencies.push(opened.elapsed());
-                    tally.screens += 1;
-                    tally.bytes += std::mem::take(&mut socket.received);
-                }
-                anyhow::Ok(tally)
-            });
+        for socket in sockets {
+            tasks.spawn(self.open_screens(socket, began, screens_end));
         }
 
         let mut all = ScreenTotals::default();
-        while let Some(tally) = tasks.join_next().await {
-            let tally = tally??;
-            all.latencies.extend(tally.latencies);
-            all.screens += tally.screens;
-            all.events += tally.events;
-            all.bytes += tally.bytes;
+        while let Some(totals) = tasks.join_next().await {
+            let totals = totals??;
+            all.latencies.extend(totals.latencies);
+            all.screens += totals.screens;
+            all.events += totals.events;
+            all.bytes += totals.bytes;
         }
         ensure!(
             all.events > 0,
@@ -322,6 +333,39 @@ impl AppBench {
             "client_cpu_ms": ms_per_screen(cpu_before.client, cpu_after.client),
             "notes_per_second": measure::rate(self.accepted_notes.load(Ordering::Relaxed) - accepted_notes, took),
         }))
+    }
+
+    /// Returns the task of one connection, which opens screens until the measurement ends. Without a `kept` socket, it
+    /// connects for each.
+    fn open_screens(
+        &self,
+        mut kept: Option<Socket>,
+        began: Instant,
+        screens_end: usize,
+    ) -> impl Future<Output = anyhow::Result<ScreenTotals>> + use<> {
+        let users = Arc::clone(&self.users);
+        let next_screen = Arc::clone(&self.next_screen);
+        let measurement_time = self.measurement_time;
+        let connection = self.connection.clone();
+        async move {
+            let mut totals = ScreenTotals::default();
+            // Open at least one screen, and stop when the time is over or the unused users run out.
+            while totals.screens == 0
+                || began.elapsed() < measurement_time && next_screen.load(Ordering::Relaxed) < screens_end
+            {
+                let number = next_screen.fetch_add(1, Ordering::Relaxed);
+                let opened = Instant::now();
+                let socket = match &mut kept {
+                    Some(socket) => socket,
+                    None => &mut connection.connect().await?,
+                };
+                totals.events += users[number % USERS].open_app(socket, number).await?;
+                totals.latencies.push(opened.elapsed());
+                totals.screens += 1;
+                totals.bytes += std::mem::take(&mut socket.received);
+            }
+            anyhow::Ok(totals)
+        }
     }
 
     /// Publishes notes at a steady rate, whether or not the relay has answered the earlier ones.

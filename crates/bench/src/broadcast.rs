@@ -86,7 +86,7 @@ pub(crate) async fn run(program: &dyn Program, args: BroadcastArgs) -> anyhow::R
             Socket::connect(&relay.url).await?
         };
         socket.send(&[request.as_bytes()]).await?;
-        socket.eose().await?;
+        socket.read_to_eose().await?;
         listeners.spawn(count(socket, args.deflate, Arc::clone(&deliveries)));
         bar.inc(1);
     }
@@ -148,7 +148,7 @@ async fn count(mut socket: Socket, is_deflated: bool, deliveries: Arc<Deliveries
         // counts as one.
         let is_event = |message: &[u8]| is_deflated || Reply::of(message) == Reply::Event;
         let mut events = u64::from(is_event(socket.next().await?));
-        while let Some(message) = socket.ready()? {
+        while let Some(message) = socket.try_next()? {
             events += u64::from(is_event(message));
         }
         if deliveries.count.fetch_add(events, Ordering::Relaxed) + events == deliveries.expected {

@@ -1,9 +1,10 @@
 //! A WebSocket client with little overhead, as it shares the machine with the measured relay. It speaks plain `ws://`,
 //! masks with zeros, and reads uncompressed frames in place.
 
+mod frame;
 mod reply;
 
-use std::{io, time::Duration};
+use std::{io, ops::Range, time::Duration};
 
 use anyhow::{Context as _, bail, ensure};
 use esker_events_api::Clock;
@@ -16,7 +17,11 @@ use tokio::{
     net::TcpStream,
 };
 
-pub(crate) use self::reply::{Reply, after, event_key, key};
+use self::frame::{CLOSE, CONTINUATION, FIN, FrameHeader, PING, PONG, TEXT};
+pub(crate) use self::{
+    frame::{COMPRESSED_FRAME, MESSAGE_FRAME, write_frame},
+    reply::{Reply, after, event_key, key},
+};
 use crate::zlib::Zlib;
 
 /// One connection.
@@ -37,20 +42,6 @@ pub(crate) struct Socket {
     zlib: Option<Zlib>,
 }
 
-/// The first byte of a message in one frame.
-pub(crate) const MESSAGE_FRAME: u8 = FIN | TEXT;
-/// The first byte of a compressed message in one frame (RFC 7692).
-pub(crate) const COMPRESSED_FRAME: u8 = FIN | COMPRESSED | TEXT;
-/// The bit that marks the last frame of a message.
-const FIN: u8 = 0x80;
-/// The bit RSV1.
-const COMPRESSED: u8 = 0x40;
-// The opcodes of frames (RFC 6455, section 5.2).
-const CONTINUATION: u8 = 0x0;
-const TEXT: u8 = 0x1;
-const CLOSE: u8 = 0x8;
-const PING: u8 = 0x9;
-const PONG: u8 = 0xA;
 const READ_BYTES: usize = 1 << 16;
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
 /// The time limit for an answer of a relay.
@@ -59,7 +50,8 @@ pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_mins(1);
 impl Socket {
     /// Connects to a `ws://host:port/path` URL.
     pub(crate) async fn connect(url: &str) -> anyhow::Result<Self> {
-        Ok(Self::handshake(url, "").await?.0)
+        let (socket, _) = Self::handshake(url, "").await?;
+        Ok(socket)
     }
 
     /// Connects and offers permessage-deflate. `None` if the relay declines it. The socket does not inflate, so the
@@ -172,7 +164,7 @@ impl Socket {
         loop {
             if let Some(found) = self.parse_frames()? {
                 return Ok(match found {
-                    MessageLocation::InPlace(from, to) => &self.incoming[from..to],
+                    MessageLocation::InPlace(range) => &self.incoming[range],
                     MessageLocation::Assembled => &self.assembled,
                 });
             }
@@ -195,7 +187,7 @@ impl Socket {
     }
 
     /// Reads up to the end of a subscription's stored events.
-    pub(crate) async fn eose(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn read_to_eose(&mut self) -> anyhow::Result<()> {
         loop {
             let message = self.answer("EOSE").await?;
             match Reply::of(message) {
@@ -212,9 +204,9 @@ impl Socket {
     }
 
     /// Returns the next text message if it has already arrived, without reading from the network.
-    pub(crate) fn ready(&mut self) -> anyhow::Result<Option<&[u8]>> {
+    pub(crate) fn try_next(&mut self) -> anyhow::Result<Option<&[u8]>> {
         Ok(match self.parse_frames()? {
-            Some(MessageLocation::InPlace(from, to)) => Some(&self.incoming[from..to]),
+            Some(MessageLocation::InPlace(range)) => Some(&self.incoming[range]),
             Some(MessageLocation::Assembled) => Some(&self.assembled),
             None => None,
         })
@@ -224,43 +216,27 @@ impl Socket {
     fn parse_frames(&mut self) -> anyhow::Result<Option<MessageLocation>> {
         loop {
             let frame = &self.incoming[self.next_frame_at..];
-            let Some(&[first, second]) = frame.first_chunk() else {
+            let Some(header) = FrameHeader::parse(frame)? else {
                 return Ok(None);
             };
-
-            // RFC 6455, section 5.2: the length has 7, 16 or 64 bits.
-            let (header_length, length) = match second & 0x7F {
-                126 => match frame.get(2..4) {
-                    Some(bytes) => (4, usize::from(u16::from_be_bytes([bytes[0], bytes[1]]))),
-                    None => return Ok(None),
-                },
-                127 => match frame.get(2..10).and_then(|bytes| bytes.try_into().ok()) {
-                    Some(bytes) => (10, usize::try_from(u64::from_be_bytes(bytes))?),
-                    None => return Ok(None),
-                },
-                length => (2, usize::from(length)),
-            };
-
             ensure!(
-                length <= MAX_MESSAGE_BYTES && second & 0x80 == 0,
+                header.payload_length <= MAX_MESSAGE_BYTES && !header.is_masked,
                 "the relay sent a frame that is too long or masked"
             );
-            if frame.len() < header_length + length {
+            if frame.len() < header.length + header.payload_length {
                 return Ok(None);
             }
 
-            let from = self.next_frame_at + header_length;
-            let to = self.next_frame_at + header_length + length;
+            let from = self.next_frame_at + header.length;
+            let to = from + header.payload_length;
             self.next_frame_at = to;
-            let is_final_frame = first & FIN != 0;
-            let opcode = first & 0x0F;
 
-            match opcode {
-                TEXT if first & COMPRESSED != 0
+            match header.opcode {
+                TEXT if header.is_compressed
                     && let Some(zlib) = &mut self.zlib =>
                 {
                     ensure!(
-                        is_final_frame,
+                        header.is_final,
                         "the relay sent a compressed message in several frames"
                     );
                     zlib.inflate(&self.incoming[from..to], &mut self.assembled, MAX_MESSAGE_BYTES)?;
@@ -270,12 +246,12 @@ impl Socket {
                     self.challenge.clone_from(&self.assembled);
                 }
                 // The relay may send a challenge at any time, so a challenge is never returned as an answer.
-                TEXT if is_final_frame && self.incoming[from..to].starts_with(b"[\"AUTH\"") => {
+                TEXT if header.is_final && self.incoming[from..to].starts_with(b"[\"AUTH\"") => {
                     self.challenge = self.incoming[from..to].to_vec();
                 }
-                TEXT if is_final_frame => return Ok(Some(MessageLocation::InPlace(from, to))),
+                TEXT if header.is_final => return Ok(Some(MessageLocation::InPlace(from..to))),
                 TEXT | CONTINUATION => {
-                    if opcode == TEXT {
+                    if header.opcode == TEXT {
                         self.assembled.clear();
                     }
                     self.assembled.extend_from_slice(&self.incoming[from..to]);
@@ -283,7 +259,7 @@ impl Socket {
                         self.assembled.len() <= MAX_MESSAGE_BYTES,
                         "the relay sent a message that is too long"
                     );
-                    if is_final_frame {
+                    if header.is_final {
                         return Ok(Some(MessageLocation::Assembled));
                     }
                 }
@@ -299,29 +275,6 @@ impl Socket {
                 _ => {}
             }
         }
-    }
-}
-
-/// Appends a frame with this first byte.
-pub(crate) fn write_frame(out: &mut Vec<u8>, first: u8, parts: &[&[u8]]) {
-    let length: usize = parts.iter().map(|part| part.len()).sum();
-    out.push(first);
-    // 0x80 marks the frame as masked, as a client's must be. 0x7E and 0x7F announce a length of 16 or 64 bits.
-    match (u8::try_from(length), u16::try_from(length)) {
-        (Ok(short @ ..126), _) => out.push(0x80 | short),
-        (_, Ok(medium)) => {
-            out.push(0x80 | 0x7E);
-            out.extend(medium.to_be_bytes());
-        }
-        _ => {
-            out.push(0x80 | 0x7F);
-            out.extend((length as u64).to_be_bytes());
-        }
-    }
-    // A masking key of zeros leaves the payload unchanged.
-    out.extend([0; 4]);
-    for part in parts {
-        out.extend_from_slice(part);
     }
 }
 
@@ -381,7 +334,7 @@ impl<'a> Address<'a> {
 /// The location of a complete message.
 enum MessageLocation {
     /// A range of `incoming`.
-    InPlace(usize, usize),
+    InPlace(Range<usize>),
     /// In `assembled`.
     Assembled,
 }

@@ -79,7 +79,7 @@ pub(crate) async fn run(program: &dyn Program, args: FanoutArgs) -> anyhow::Resu
         }
         socket.flush().await?;
         for _ in authors {
-            socket.eose().await?;
+            socket.read_to_eose().await?;
             bar.inc(1);
         }
     }

@@ -237,10 +237,10 @@ impl AttackFigures {
         });
         vec![
             name.to_owned(),
-            times(&observed.publish),
-            times(&observed.query),
-            times(&observed.connect),
-            times(&observed.health),
+            percentiles_cell(&observed.publish),
+            percentiles_cell(&observed.query),
+            percentiles_cell(&observed.connect),
+            percentiles_cell(&observed.health),
             observed.failed.to_string(),
             memory,
         ]
@@ -250,10 +250,10 @@ impl AttackFigures {
         let observed = &self.observed;
         json!({
             "attack": name,
-            "publish_ms": percentiles(&observed.publish),
-            "query_ms": percentiles(&observed.query),
-            "connect_ms": percentiles(&observed.connect),
-            "healthz_ms": percentiles(&observed.health),
+            "publish_ms": percentiles_json(&observed.publish),
+            "query_ms": percentiles_json(&observed.query),
+            "connect_ms": percentiles_json(&observed.connect),
+            "healthz_ms": percentiles_json(&observed.health),
             "failed": observed.failed,
             "relay_memory": self.memory,
         })
@@ -290,7 +290,7 @@ fn visit(
 const PERCENTILES: [(&str, f64); 3] = [("p50", 50.0), ("p99", 99.0), ("max", 100.0)];
 
 /// The percentiles, or `null` without a latency.
-fn percentiles(latencies: &Latencies) -> Value {
+fn percentiles_json(latencies: &Latencies) -> Value {
     if latencies.is_empty() {
         return Value::Null;
     }
@@ -303,7 +303,7 @@ fn percentiles(latencies: &Latencies) -> Value {
 }
 
 /// The percentiles as a cell of the table.
-fn times(latencies: &Latencies) -> String {
+fn percentiles_cell(latencies: &Latencies) -> String {
     if latencies.is_empty() {
         return "-".into();
     }

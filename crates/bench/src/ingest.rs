@@ -9,7 +9,7 @@ use std::{
     io::{BufRead as _, BufReader},
     path::Path,
     sync::Arc,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use anyhow::{Context as _, ensure};
@@ -27,7 +27,7 @@ use crate::{
     client::{self, Reply, Socket},
     corpus::{self, Source},
     measure::{self, Latencies},
-    relay::{Relay, Target},
+    relay::{Relay, Target, Usage},
 };
 
 /// Arguments of `bench ingest`.
@@ -57,6 +57,14 @@ pub(crate) struct ReplyTotals {
     latencies: Latencies,
 }
 
+struct Measurement {
+    totals: ReplyTotals,
+    time: Duration,
+    /// `None` unless this program has started a relay.
+    relay_cpu_us: Option<u64>,
+    relay_usage: Option<Usage>,
+}
+
 /// Blocks of lines of the corpus, which the connections share.
 pub(crate) type Lines = Arc<Mutex<mpsc::Receiver<Vec<Bytes>>>>;
 
@@ -66,51 +74,73 @@ pub(crate) async fn run(program: &dyn Program, args: IngestArgs) -> anyhow::Resu
         "`--connections` and `--window` must be greater than 0"
     );
     let (corpus, _folder) = corpus::provide(program, &args.source)?;
-    let alone = verification_alone(&corpus)?;
+    let verification_rate = verification_alone(&corpus)?;
     let (lines, bar) = read(&corpus, program.json())?;
 
-    let (mut tally, time, cpu, usage) = if args.direct {
+    let measurement = if args.direct {
         let began = Instant::now();
-        let tally = direct(program, &args, lines).await?;
-        (tally, began.elapsed(), None, None)
+        let totals = insert_directly(program, &args, lines).await?;
+        Measurement {
+            totals,
+            time: began.elapsed(),
+            relay_cpu_us: None,
+            relay_usage: None,
+        }
     } else {
         let relay = Relay::start(program, &args.target, &[], None).await?;
         let before = relay.usage();
         let began = Instant::now();
-        let tally = over_sockets(&relay.url, args.connections, args.window, lines).await?;
-        let time = began.elapsed();
-        let cpu = relay.cpu_us_since(before);
-        let after = relay.usage();
+        let totals = over_sockets(&relay.url, args.connections, args.window, lines).await?;
+        let measurement = Measurement {
+            totals,
+            time: began.elapsed(),
+            relay_cpu_us: relay.cpu_us_since(before),
+            relay_usage: relay.usage(),
+        };
         relay.stop().await?;
-        (tally, time, cpu, after)
+        measurement
     };
     bar.finish_and_clear();
+    report(program, &args, measurement, verification_rate)
+}
 
-    let refused: u64 = tally.refused.values().sum();
-    let answered = tally.accepted + refused;
+fn report(
+    program: &dyn Program,
+    args: &IngestArgs,
+    measurement: Measurement,
+    verification_rate: f64,
+) -> anyhow::Result<()> {
+    let Measurement {
+        mut totals,
+        time,
+        relay_cpu_us,
+        relay_usage,
+    } = measurement;
+    let refused: u64 = totals.refused.values().sum();
+    let answered = totals.accepted + refused;
     let figures = json!({
         "bench": "ingest",
         "url": args.target.url,
         "direct": args.direct,
         "connections": args.connections,
         "window": args.window,
-        "accepted": tally.accepted,
-        "refused": tally.refused,
+        "accepted": totals.accepted,
+        "refused": totals.refused,
         "seconds": measure::round(time.as_secs_f64()),
         "ok_per_second": measure::rate(answered, time),
-        "verification_alone_per_second": alone,
+        "verification_alone_per_second": verification_rate,
         "latency_ms": {
-            "p50": tally.latencies.percentile(50.0),
-            "p99": tally.latencies.percentile(99.0),
-            "max": tally.latencies.percentile(100.0),
+            "p50": totals.latencies.percentile(50.0),
+            "p99": totals.latencies.percentile(99.0),
+            "max": totals.latencies.percentile(100.0),
         },
-        "relay_cpu_us_per_event": cpu.map(|cpu| measure::per(cpu, answered)),
-        "relay_memory": usage,
+        "relay_cpu_us_per_event": relay_cpu_us.map(|cpu| measure::per(cpu, answered)),
+        "relay_memory": relay_usage,
     });
 
     let mut rows = table::new(["", "figure"]);
-    rows.add_row(["accepted".to_owned(), table::number(tally.accepted)]);
-    for (reason, count) in &tally.refused {
+    rows.add_row(["accepted".to_owned(), table::number(totals.accepted)]);
+    for (reason, count) in &totals.refused {
         rows.add_row([format!("refused, {reason}"), table::number(*count)]);
     }
     rows.add_row(["seconds", &figures["seconds"].to_string()]);
@@ -125,7 +155,7 @@ pub(crate) async fn run(program: &dyn Program, args: IngestArgs) -> anyhow::Resu
             figures["latency_ms"][name].to_string(),
         ]);
     }
-    if let Some(usage) = usage {
+    if let Some(usage) = relay_usage {
         rows.add_row([
             "relay CPU per event, us",
             &figures["relay_cpu_us_per_event"].to_string(),
@@ -191,11 +221,11 @@ pub(crate) async fn over_sockets(
 
 async fn add_up(mut tasks: JoinSet<anyhow::Result<ReplyTotals>>) -> anyhow::Result<ReplyTotals> {
     let mut all = ReplyTotals::default();
-    while let Some(tally) = tasks.join_next().await {
-        let tally = tally??;
-        all.accepted += tally.accepted;
-        all.latencies.extend(tally.latencies);
-        for (reason, count) in tally.refused {
+    while let Some(totals) = tasks.join_next().await {
+        let totals = totals??;
+        all.accepted += totals.accepted;
+        all.latencies.extend(totals.latencies);
+        for (reason, count) in totals.refused {
             *all.refused.entry(reason).or_default() += count;
         }
     }
@@ -204,16 +234,15 @@ async fn add_up(mut tasks: JoinSet<anyhow::Result<ReplyTotals>>) -> anyhow::Resu
 
 /// Publishes lines on one connection until there are none. At most `window` events are unanswered at a time.
 pub(crate) async fn publish(mut socket: Socket, lines: Lines, window: usize) -> anyhow::Result<ReplyTotals> {
-    let mut tally = ReplyTotals::default();
+    let mut totals = ReplyTotals::default();
     // The time at which each unanswered event was queued, by the first 64 bits of its id.
     let mut unanswered: HashMap<u64, Instant> = HashMap::with_capacity(window);
-    let mut reversed_block = Vec::new();
+    let mut block = Vec::<Bytes>::new().into_iter();
     let mut has_read_all_lines = false;
 
     loop {
         while unanswered.len() < window && !has_read_all_lines {
-            if let Some(line) = reversed_block.pop() {
-                let line: Bytes = line;
+            if let Some(line) = block.next() {
                 let Some(key) = client::event_key(&line) else {
                     continue;
                 };
@@ -221,23 +250,22 @@ pub(crate) async fn publish(mut socket: Socket, lines: Lines, window: usize) -> 
                 if unanswered.insert(key, Instant::now()).is_none() {
                     socket.queue(&[b"[\"EVENT\",", &line, b"]"]);
                 }
-            } else if let Some(mut block) = lines.lock().await.recv().await {
-                block.reverse();
-                reversed_block = block;
+            } else if let Some(next) = lines.lock().await.recv().await {
+                block = next.into_iter();
             } else {
                 has_read_all_lines = true;
             }
         }
 
         if unanswered.is_empty() {
-            return Ok(tally);
+            return Ok(totals);
         }
 
         // Wait for one reply, and take all others that have arrived with it.
         socket.flush().await?;
-        tally.record_reply(socket.answer("OK").await?, &mut unanswered);
-        while let Some(message) = socket.ready()? {
-            tally.record_reply(message, &mut unanswered);
+        totals.record_reply(socket.answer("OK").await?, &mut unanswered);
+        while let Some(message) = socket.try_next()? {
+            totals.record_reply(message, &mut unanswered);
         }
     }
 }
@@ -271,7 +299,11 @@ impl ReplyTotals {
 }
 
 /// Inserts into a store in this process with `connections` times `window` callers, each one event at a time.
-async fn direct(program: &dyn Program, args: &IngestArgs, lines: Lines) -> anyhow::Result<ReplyTotals> {
+async fn insert_directly(
+    program: &dyn Program,
+    args: &IngestArgs,
+    lines: Lines,
+) -> anyhow::Result<ReplyTotals> {
     let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
     let events = program.open_events(&folder.path().join("bench.db")).await?;
 
@@ -280,26 +312,26 @@ async fn direct(program: &dyn Program, args: &IngestArgs, lines: Lines) -> anyho
         let events = Arc::clone(&events);
         let lines = Arc::clone(&lines);
         tasks.spawn(async move {
-            let mut tally = ReplyTotals::default();
+            let mut totals = ReplyTotals::default();
             loop {
                 let block = lines.lock().await.recv().await;
-                let Some(block) = block else { return Ok(tally) };
+                let Some(block) = block else { return Ok(totals) };
                 for line in block {
                     let Ok(event) = Event::parse(&line) else { continue };
                     let began = Instant::now();
                     let (accepted, text) = events.insert(Arc::new(event)).await.reply();
-                    tally.latencies.push(began.elapsed());
+                    totals.latencies.push(began.elapsed());
                     if accepted {
-                        tally.accepted += 1;
+                        totals.accepted += 1;
                     } else {
-                        tally.count_refusal(&text);
+                        totals.count_refusal(&text);
                     }
                 }
             }
         });
     }
 
-    let tally = add_up(tasks).await?;
+    let totals = add_up(tasks).await?;
     events.close().await;
-    Ok(tally)
+    Ok(totals)
 }

@@ -2,6 +2,7 @@
 
 mod fresh;
 mod interleaved;
+mod requests;
 
 use std::{sync::Arc, time::Duration};
 

@@ -94,7 +94,7 @@ pub(crate) async fn run(program: &dyn Program, args: QueueArgs) -> anyhow::Resul
     let mut depths = args.depths;
     depths.sort_unstable();
     for others in kinds {
-        let queue = queue(&measured)?;
+        let queue = create_queue(&measured)?;
         let mut present = 0;
         for &depth in &depths {
             let name = format!("claim 1 among {} {}", table::number(depth as u64), others.name());
@@ -117,7 +117,7 @@ async fn measure_rates(
     args: &QueueArgs,
     time: Duration,
 ) -> anyhow::Result<()> {
-    let new_queue = || queue(measured);
+    let new_queue = || create_queue(measured);
     let enqueue = |queue: Queue, count| async move {
         if count == 1 {
             queue.enqueue(coord::payload(0)).await?;
@@ -135,7 +135,7 @@ async fn measure_rates(
                 counted(workers as u64, "worker")
             );
             figures.begin(&name);
-            let queue = queue(measured)?;
+            let queue = create_queue(measured)?;
             fill(&queue, args.waiting, |job, _| job).await?;
             figures.rate(
                 &name,
@@ -328,7 +328,7 @@ fn with_hot_key(job: NewJob, queue: &str) -> NewJob {
 }
 
 /// A new queue, whose claims do not expire during the measurement.
-fn queue(measured: &MeasuredStore) -> anyhow::Result<Queue> {
+fn create_queue(measured: &MeasuredStore) -> anyhow::Result<Queue> {
     let options = QueueOptions {
         visibility_timeout_s: DAY_SECS,
         ..QueueOptions::default()

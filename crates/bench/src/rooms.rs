@@ -117,7 +117,7 @@ impl Community {
 
             let request = json!(["REQ", "room", { "#h": [self.id(0)], "limit": 0 }, { "#t": [self.id(0)], "limit": 0 }]);
             socket.send(&[request.to_string().as_bytes()]).await?;
-            socket.eose().await?;
+            socket.read_to_eose().await?;
             sockets.push(socket);
         }
         Ok(sockets)

@@ -1,7 +1,7 @@
 //! Typical queries of clients, made from the events of a corpus.
 //!
-//! [`skewed`] picks values with a preference for the frequent ones, as real clients do. The events
-//! of silent authors lie behind many newer ones.
+//! [`skewed`] picks values with a preference for the frequent ones, as real clients do. *Silent* authors have
+//! stopped writing, so their events lie behind many newer ones.
 //!
 //! The filters use these event kinds: 0 profile, 1 note, 3 contact list, 6 and 16 repost, 7
 //! reaction, 1111 comment, 9735 zap.
@@ -34,7 +34,7 @@ pub(crate) enum Request {
     Changes,
 }
 
-/// A measurement repeats them in turn.
+/// A measurement sends these requests in turn, and then repeats them.
 const REQUESTS_PER_SHAPE: usize = 400;
 const POPULAR_AUTHORS: usize = 3;
 /// The kinds of a feed that shows everything: notes, reposts, pictures, videos, polls, comments, highlights, articles and streams.
@@ -46,7 +46,7 @@ pub(crate) fn of(corpus_summary: &CorpusSummary, with_searches: bool, seed: Opti
     let mut shape = |name, make: &dyn Fn(&mut Random) -> Value| Shape {
         name,
         filters: (0..REQUESTS_PER_SHAPE)
-            .map(|_| filters(&make(&mut random)))
+            .map(|_| filters_text(&make(&mut random)))
             .collect(),
         request: Request::Events,
     };
@@ -63,7 +63,7 @@ pub(crate) fn of(corpus_summary: &CorpusSummary, with_searches: bool, seed: Opti
 }
 
 /// The text of a filter, or of an array of them without its brackets.
-fn filters(value: &Value) -> String {
+fn filters_text(value: &Value) -> String {
     value.to_string().trim_matches(['[', ']']).to_owned()
 }
 
@@ -229,7 +229,7 @@ fn counts(corpus_summary: &CorpusSummary) -> [Shape; 2] {
         name,
         filters: corpus_summary.authors[..POPULAR_AUTHORS]
             .iter()
-            .map(|author| filters(&make(author.to_string())))
+            .map(|author| filters_text(&make(author.to_string())))
             .collect(),
         request: Request::Count,
     };
@@ -256,14 +256,14 @@ pub(crate) fn reconciliations(corpus_summary: &CorpusSummary) -> [Shape; 2] {
     ]
     .map(|(name, filter)| Shape {
         name,
-        filters: vec![filters(&filter)],
+        filters: vec![filters_text(&filter)],
         request: Request::Reconciliation,
     })
 }
 
 /// An app's first read of the change log, for the replies and reactions to a user who has none.
 pub(crate) fn changes() -> Shape {
-    let of = |number: u8| filters(&json!({ "#p": [format!("{number:064x}")], "kinds": [1, 7] }));
+    let of = |number: u8| filters_text(&json!({ "#p": [format!("{number:064x}")], "kinds": [1, 7] }));
     Shape {
         name: "CHANGES from the start for a key without events",
         filters: (0..3).map(of).collect(),

@@ -9,7 +9,7 @@ use std::{collections::HashMap, fmt::Write as _, thread};
 use esker_nostr::{Event, EventFields as _, EventId, Keys, PublicKey, kind};
 
 use super::{Recipe, SECONDS_PER_EVENT};
-use crate::random::Random;
+use crate::{corpus_summary::ARTICLE, random::Random};
 
 /// The busiest authors have many followers. The first is in 60 % of the contact lists.
 const FAMOUS_AUTHORS: usize = 10;
@@ -92,26 +92,30 @@ struct EventGenerator<'a> {
     created_at: i64,
 }
 
+const REACTION: u16 = 7;
+const COMMENT: u16 = 1111;
+const REPORT: u16 = 1984;
+const ZAP_RECEIPT: u16 = 9735;
+const FOLLOW_SET: u16 = 30_000;
+const APP_DATA: u16 = 30_078;
+
 /// Nostr event kinds and their shares in per mille, which add up to 1,000.
-///
-/// In this order, they are: note, reaction, zap receipt, gift wrap, repost, profile, contact list, direct message,
-/// comment, relay list, app data, deletion request, follow set, article and report.
 pub(super) const KINDS: [(u16, usize); 15] = [
-    (1, 375),
-    (7, 270),
-    (9735, 70),
-    (1059, 60),
-    (6, 55),
-    (0, 30),
-    (3, 30),
-    (4, 28),
-    (1111, 20),
-    (10_002, 16),
-    (30_078, 14),
-    (5, 10),
-    (30_000, 8),
-    (30_023, 8),
-    (1984, 6),
+    (kind::TEXT_NOTE, 375),
+    (REACTION, 270),
+    (ZAP_RECEIPT, 70),
+    (kind::GIFT_WRAP, 60),
+    (kind::REPOST, 55),
+    (kind::METADATA, 30),
+    (kind::CONTACTS, 30),
+    (kind::DIRECT_MESSAGE, 28),
+    (COMMENT, 20),
+    (kind::RELAY_LIST, 16),
+    (APP_DATA, 14),
+    (kind::DELETION, 10),
+    (FOLLOW_SET, 8),
+    (ARTICLE, 8),
+    (REPORT, 6),
 ];
 
 impl<'a> EventGenerator<'a> {
@@ -162,24 +166,24 @@ impl<'a> EventGenerator<'a> {
     /// Returns the tags and the content for one of the `KINDS`.
     fn body(&mut self, kind: u16) -> (Tags, String) {
         match kind {
-            0 => (vec![], self.profile()),
-            3 => (self.contacts(), String::new()),
-            4 => (
-                vec![self.p_tag(None)],
+            kind::METADATA => (vec![], self.profile()),
+            kind::CONTACTS => (self.contacts(), String::new()),
+            kind::DIRECT_MESSAGE => (
+                vec![self.random_p_tag()],
                 format!("{}?iv=AAAAAAAAAAAAAAAAAAAAAA==", self.letters(60, 400)),
             ),
-            5 => (self.deletion_tags(), "mistake".into()),
-            6 => (self.note_reference(Some("reply")), self.letters(500, 900)),
-            7 => (
+            kind::DELETION => (self.deletion_tags(), "mistake".into()),
+            kind::REPOST => (self.note_reference(Some("reply")), self.letters(500, 900)),
+            REACTION => (
                 self.note_reference(None),
                 ["+", "❤️", "🤙", "🔥"][self.random.below(4)].into(),
             ),
-            1059 => (vec![self.p_tag(None)], self.letters(900, 2_200)),
-            1984 => (self.note_reference(Some("reply")), "spam".into()),
-            9735 => self.zap(),
-            10_002 => (self.relays(), String::new()),
-            30_000 | 30_078 => self.list(kind),
-            30_023 => self.article(),
+            kind::GIFT_WRAP => (vec![self.random_p_tag()], self.letters(900, 2_200)),
+            REPORT => (self.note_reference(Some("reply")), "spam".into()),
+            ZAP_RECEIPT => self.zap(),
+            kind::RELAY_LIST => (self.relays(), String::new()),
+            FOLLOW_SET | APP_DATA => self.list(kind),
+            ARTICLE => self.article(),
             _ => self.note(),
         }
     }
@@ -212,11 +216,11 @@ impl<'a> EventGenerator<'a> {
     /// The `e` and `p` tags for an earlier note, usually a recent one.
     fn note_reference(&mut self, marker: Option<&str>) -> Tags {
         let Some(note) = self.earlier_note() else {
-            return vec![self.p_tag(None)];
+            return vec![self.random_p_tag()];
         };
         let mut e = vec!["e".into(), note.id.to_string(), "wss://relay.example.com".into()];
         e.extend(marker.map(str::to_owned));
-        vec![e, self.p_tag(Some(note.author))]
+        vec![e, self.p_tag(note.author)]
     }
 
     /// Picks a note of an earlier chunk, preferably a recent one.
@@ -240,8 +244,12 @@ impl<'a> EventGenerator<'a> {
         }
     }
 
-    fn p_tag(&mut self, person: Option<usize>) -> Vec<String> {
-        let person = person.unwrap_or_else(|| self.random.zipf(self.generator.people.len()));
+    fn random_p_tag(&mut self) -> Vec<String> {
+        let person = self.random.zipf(self.generator.people.len());
+        self.p_tag(person)
+    }
+
+    fn p_tag(&self, person: usize) -> Vec<String> {
         vec!["p".into(), self.generator.people[person].public().to_string()]
     }
 
@@ -263,10 +271,7 @@ impl<'a> EventGenerator<'a> {
         followed.extend(
             (0..count.min(people - famous)).map(|offset| famous + (first + offset) % (people - famous)),
         );
-        followed
-            .into_iter()
-            .map(|person| self.p_tag(Some(person)))
-            .collect()
+        followed.into_iter().map(|person| self.p_tag(person)).collect()
     }
 
     fn profile(&mut self) -> String {
@@ -306,8 +311,8 @@ impl<'a> EventGenerator<'a> {
 
     fn list(&mut self, kind: u16) -> (Tags, String) {
         let mut tags = vec![vec!["d".into(), format!("list-{}", self.random.below(5))]];
-        if kind == 30_000 {
-            tags.extend((0..self.random.range(5, 80)).map(|_| self.p_tag(None)));
+        if kind == FOLLOW_SET {
+            tags.extend((0..self.random.range(5, 80)).map(|_| self.random_p_tag()));
         }
         (tags, self.letters(100, 900))
     }
@@ -348,7 +353,7 @@ impl<'a> EventGenerator<'a> {
         text
     }
 
-    /// Random letters and digits, which compress as badly as ciphertext and invoices do.
+    /// A text whose length is in `from..to`. Its random letters and digits compress as badly as ciphertext does.
     fn letters(&mut self, from: usize, to: usize) -> String {
         const ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
         let length = self.random.range(from, to);

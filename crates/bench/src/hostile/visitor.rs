@@ -128,6 +128,6 @@ async fn query(socket: &mut Socket, author: &Keys) -> anyhow::Result<()> {
     let author = author.public();
     let request = format!(r#"["REQ","own",{{"authors":["{author}"],"limit":10}}]"#);
     socket.send(&[request.as_bytes()]).await?;
-    socket.eose().await?;
+    socket.read_to_eose().await?;
     socket.send(&[b"[\"CLOSE\",\"own\"]"]).await
 }

@@ -10,7 +10,7 @@ use comfy_table::Table;
 use esker_support::{output, table};
 use serde_json::{Value, json};
 
-use super::interleaved::{QueryTotals, connect};
+use super::{interleaved::connect, requests::QueryTotals};
 use crate::{
     measure,
     shapes::{Request, Shape},

@@ -12,16 +12,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, bail, ensure};
-use serde_json::Value;
 use tokio::task::JoinSet;
 
-use super::{Figures, QueryArgs};
-use crate::{
-    client::{Reply, Socket},
-    measure::{self, Latencies},
-    shapes::{Request, Shape},
-};
+use super::{Figures, QueryArgs, requests::QueryTotals};
+use crate::{client::Socket, measure, shapes::Shape};
 
 const ROUNDS_PER_PHASE: u32 = 8;
 
@@ -87,6 +81,13 @@ enum QueryRound<'s> {
     Together { end: Duration, connections: usize },
 }
 
+/// The sum of a phase's rounds so far.
+#[derive(Default)]
+struct TimedPhase {
+    totals: QueryTotals,
+    time: Duration,
+}
+
 /// One relay's connections and results.
 struct RelayMeasurement {
     url: String,
@@ -97,8 +98,8 @@ struct RelayMeasurement {
     /// Shared by all connections.
     next_filter: Arc<AtomicUsize>,
     first: QueryTotals,
-    alone: QueryTotals,
-    together: QueryTotals,
+    alone: TimedPhase,
+    together: TimedPhase,
 }
 
 impl RelayMeasurement {
@@ -111,8 +112,8 @@ impl RelayMeasurement {
             sockets: Vec::new(),
             next_filter: Arc::default(),
             first: QueryTotals::default(),
-            alone: QueryTotals::default(),
-            together: QueryTotals::default(),
+            alone: TimedPhase::default(),
+            together: TimedPhase::default(),
         }
     }
 
@@ -126,7 +127,7 @@ impl RelayMeasurement {
             self.sockets.push(connect(&self.url, self.is_browser).await?);
         }
 
-        let (total, end) = match round {
+        let (phase, end) = match round {
             QueryRound::First(filters) => {
                 for filter in filters {
                     self.first.ask(&mut self.sockets[0], &self.shape, filter).await?;
@@ -138,7 +139,7 @@ impl RelayMeasurement {
             QueryRound::Together { end, .. } => (&mut self.together, end),
         };
         // Skip the round if earlier ones have used up its time.
-        let Some(time) = end.checked_sub(total.total_round_time) else {
+        let Some(time) = end.checked_sub(phase.time) else {
             return Ok(());
         };
 
@@ -148,33 +149,32 @@ impl RelayMeasurement {
             let shape = Arc::clone(&self.shape);
             let next_filter = Arc::clone(&self.next_filter);
             tasks.spawn(async move {
-                let mut tally = QueryTotals::default();
+                let mut totals = QueryTotals::default();
                 // Each connection sends at least one query, even if the time is already up.
-                while tally.queries == 0 || began.elapsed() < time {
+                while totals.queries == 0 || began.elapsed() < time {
                     let filter =
                         &shape.filters[next_filter.fetch_add(1, Ordering::Relaxed) % shape.filters.len()];
-                    tally.ask(&mut socket, &shape, filter).await?;
+                    totals.ask(&mut socket, &shape, filter).await?;
                 }
-                anyhow::Ok((socket, tally))
+                anyhow::Ok((socket, totals))
             });
         }
 
         while let Some(done) = tasks.join_next().await {
-            let (socket, tally) = done??;
+            let (socket, totals) = done??;
             self.sockets.push(socket);
-            total.latencies.extend(tally.latencies);
-            total.queries += tally.queries;
-            total.events += tally.events;
-            total.uncompressed_bytes += tally.uncompressed_bytes;
+            phase.totals.merge(totals);
         }
-        total.total_round_time += began.elapsed();
+        phase.time += began.elapsed();
         Ok(())
     }
 
     fn figures(self) -> Figures {
         let Self {
             mut first,
-            mut alone,
+            alone: TimedPhase {
+                totals: mut alone, ..
+            },
             together,
             first_phase_wire_bytes,
             ..
@@ -186,113 +186,7 @@ impl RelayMeasurement {
             first_p50_ms: first.latencies.percentile(50.0),
             p50_ms: alone.latencies.percentile(50.0),
             p99_ms: alone.latencies.percentile(99.0),
-            queries_per_second: measure::rate(together.queries, together.total_round_time),
+            queries_per_second: measure::rate(together.totals.queries, together.time),
         }
-    }
-}
-
-/// The results of one connection, or of all.
-#[derive(Default)]
-pub(super) struct QueryTotals {
-    pub(super) latencies: Latencies,
-    pub(super) queries: u64,
-    pub(super) events: u64,
-    uncompressed_bytes: u64,
-    total_round_time: Duration,
-}
-
-/// A Negentropy message with a wrong fingerprint of all events. The relay answers with the fingerprints of subranges.
-const WRONG_FINGERPRINT: &str = "6100000100000000000000000000000000000000";
-
-impl QueryTotals {
-    /// Sends a filter in the shape's type of request, awaits the answer, and adds it to the totals.
-    pub(super) async fn ask(
-        &mut self,
-        socket: &mut Socket,
-        shape: &Shape,
-        filter: &str,
-    ) -> anyhow::Result<()> {
-        match shape.request {
-            Request::Events => self.query(socket, filter).await,
-            Request::Count => self.count(socket, filter).await,
-            Request::Reconciliation => self.reconcile(socket, filter).await,
-            Request::Changes => self.changes(socket, filter).await,
-        }
-    }
-
-    /// Sends a COUNT, and adds its answer to the number of events.
-    async fn count(&mut self, socket: &mut Socket, filter: &str) -> anyhow::Result<()> {
-        let began = Instant::now();
-        socket
-            .send(&[b"[\"COUNT\",\"q\",", filter.as_bytes(), b"]"])
-            .await?;
-        let answer = socket.answer("answer to a COUNT").await?;
-        self.latencies.push(began.elapsed());
-        let count = serde_json::from_slice::<Value>(answer)
-            .ok()
-            .and_then(|answer| answer[2]["count"].as_u64());
-        self.events +=
-            count.with_context(|| format!("the relay answered with {}", String::from_utf8_lossy(answer)))?;
-        self.queries += 1;
-        Ok(())
-    }
-
-    /// Begins a reconciliation and awaits the first answer.
-    async fn reconcile(&mut self, socket: &mut Socket, filter: &str) -> anyhow::Result<()> {
-        let began = Instant::now();
-        let message = format!("[\"NEG-OPEN\",\"q\",{filter},\"{WRONG_FINGERPRINT}\"]");
-        socket.send(&[message.as_bytes()]).await?;
-        let answer = socket.answer("NEG-MSG").await?;
-        ensure!(
-            answer.starts_with(b"[\"NEG-MSG\""),
-            "the relay answered a NEG-OPEN with {}",
-            String::from_utf8_lossy(answer)
-        );
-        self.uncompressed_bytes += answer.len() as u64;
-        self.latencies.push(began.elapsed());
-        self.queries += 1;
-        socket.queue(&[b"[\"NEG-CLOSE\",\"q\"]"]);
-        Ok(())
-    }
-
-    /// Sends a `CHANGES`, which reads the relay's change log, and awaits its `EOSE`. The filter must match no event.
-    async fn changes(&mut self, socket: &mut Socket, filter: &str) -> anyhow::Result<()> {
-        let began = Instant::now();
-        socket
-            .send(&[b"[\"CHANGES\",\"q\",", filter.as_bytes(), b"]"])
-            .await?;
-        let answer = socket.answer("EOSE").await?;
-        ensure!(
-            answer.starts_with(b"[\"CHANGES\",\"q\",\"EOSE\""),
-            "the relay answered a CHANGES with {}",
-            String::from_utf8_lossy(answer)
-        );
-        self.latencies.push(began.elapsed());
-        self.queries += 1;
-        Ok(())
-    }
-
-    /// Sends a REQ and reads up to its EOSE. The CLOSE is sent with the next REQ.
-    async fn query(&mut self, socket: &mut Socket, filter: &str) -> anyhow::Result<()> {
-        let began = Instant::now();
-        socket
-            .send(&[b"[\"REQ\",\"q\",", filter.as_bytes(), b"]"])
-            .await?;
-        loop {
-            let message = socket.answer("EOSE").await?;
-            self.uncompressed_bytes += message.len() as u64;
-            match Reply::of(message) {
-                Reply::Event => self.events += 1,
-                Reply::Eose => break,
-                _ => bail!(
-                    "the relay answered a REQ with {}",
-                    String::from_utf8_lossy(message)
-                ),
-            }
-        }
-        self.latencies.push(began.elapsed());
-        self.queries += 1;
-        socket.queue(&[b"[\"CLOSE\",\"q\"]"]);
-        Ok(())
     }
 }
