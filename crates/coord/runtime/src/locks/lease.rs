@@ -233,13 +233,50 @@ impl Lease {
             // least until `late`, but never beyond the expiry.
             let late = now + LATE_RENEWAL_TIMEOUT.min(self.timing.interval / 2);
             let until = end.max(late.min(expiry));
-            let Some(asked) =
-                renew_with_retries(until, self.timing.interval, &renew, &on_retried_error).await?
-            else {
+            let Some(asked) = self.renew_with_retries(until, &renew, &on_retried_error).await? else {
                 return Ok(());
             };
             self.set_term(Term::new(asked + self.timing.window, asked, self.timing.margin));
             next_renewal = Some(asked + self.timing.interval);
+        }
+    }
+
+    /// Renews once, with retries until `until`. Returns the moment of the request, or `None` if the lock or claim is
+    /// lost.
+    async fn renew_with_retries<F: Future<Output = Result<bool>>>(
+        &self,
+        until: Instant,
+        renew: &impl Fn() -> F,
+        on_retried_error: &impl Fn(&Error),
+    ) -> Result<Option<Instant>> {
+        let mut backoff = Backoff::default();
+        let mut last = Error::database("no answer in time", Outcome::Unknown);
+
+        loop {
+            let asked = Instant::now();
+            let renewal = select_biased! {
+                renewal = pin!(renew().fuse()) => renewal,
+                () = pin!(sleep_until(until).fuse()) => return Err(last),
+            };
+
+            match renewal {
+                Ok(held) => return Ok(held.then_some(asked)),
+                Err(error) if error.is_transient() => {
+                    on_retried_error(&error);
+                    last = error;
+                }
+                Err(error) => return Err(error),
+            }
+
+            let left = until - Instant::now();
+            if left.is_zero() {
+                return Err(last);
+            }
+            sleep(backoff.pause().min(self.timing.interval).min(left)).await;
+            // `until` may be the expiry itself, and a suspension may have lengthened the pause.
+            if self.has_expired() {
+                return Err(last);
+            }
         }
     }
 
@@ -249,41 +286,6 @@ impl Lease {
 
     fn set_term(&self, term: Term) {
         *self.term.lock().unwrap_or_else(PoisonError::into_inner) = term;
-    }
-}
-
-/// Renews once, with retries until `until`. Returns the moment of the request, or `None` if the lock or claim is
-/// lost.
-async fn renew_with_retries<F: Future<Output = Result<bool>>>(
-    until: Instant,
-    interval: Duration,
-    renew: &impl Fn() -> F,
-    on_retried_error: &impl Fn(&Error),
-) -> Result<Option<Instant>> {
-    let mut backoff = Backoff::default();
-    let mut last = Error::database("no answer in time", Outcome::Unknown);
-
-    loop {
-        let asked = Instant::now();
-        let renewal = select_biased! {
-            renewal = pin!(renew().fuse()) => renewal,
-            () = pin!(sleep_until(until).fuse()) => return Err(last),
-        };
-
-        match renewal {
-            Ok(held) => return Ok(held.then_some(asked)),
-            Err(error) if error.is_transient() => {
-                on_retried_error(&error);
-                last = error;
-            }
-            Err(error) => return Err(error),
-        }
-
-        let left = until - Instant::now();
-        if left.is_zero() {
-            return Err(last);
-        }
-        sleep(backoff.pause().min(interval).min(left)).await;
     }
 }
 
@@ -417,6 +419,19 @@ mod tests {
                 "{suspended}"
             );
         }
+    }
+
+    #[test]
+    fn cl_02_a_failed_renewal_is_not_retried_after_the_expiry() {
+        let lease = lock();
+        pass(Duration::from_secs(29));
+
+        let (ended, after) = keep(&lease, |asked| {
+            assert!(!lease.has_expired(), "request {asked}");
+            Some(failure())
+        });
+        assert!(matches!(ended, Err(Error::Database { .. })));
+        assert_eq!(after, Duration::from_secs(1));
     }
 
     #[test]
