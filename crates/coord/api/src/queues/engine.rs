@@ -6,9 +6,10 @@ use crate::{
     queues::{
         checked_job::JobExtras,
         claim_end::{ClaimEnd, Crash},
-        exchange::{Exchange, ExchangeReply, QueuePoll},
+        exchange::{Exchange, ExchangeReply},
         keyed::{Enqueued, KeyKind},
         owners::SettingsEdit,
+        poll::QueuePoll,
     },
 };
 

@@ -1,127 +1,17 @@
-//! What a dispatcher asks of an engine: to poll many queues at once, and to exchange finished jobs for new ones
-//! (CQ-18 to CQ-20).
+//! The exchange: one commit that acknowledges a dispatcher's finished jobs, and claims new ones (CQ-18 to CQ-20).
 //!
-//! A poll claims nothing. An exchange acknowledges and claims in one commit.
+//! An [`Exchange`] has a [`ClaimRequest`] for each queue. An engine reads that queue's first ready jobs, and the request's
+//! methods narrow them down, in this order:
 //!
-//! A job that kills its worker also costs the jobs beside it an attempt, so workers *isolate* such jobs (CJ-21):
-//!
-//! - A crash shows as an expired claim, or as a `Crash` that is stored with the job.
-//! - A job whose last attempt follows a crash of its worker is a *suspect*, and runs alone.
-//! - Any other last attempt must not run beside a suspect.
-//!
-//! Both kinds of last attempt are *risky*. A claim takes jobs in order, and its `Admission` says at which risky job it
-//! stops, so that the dispatcher can wait until that job may run.
+//! 1. `count_with_ahead` limits the jobs to read.
+//! 2. `limit_for_ready` leaves out the jobs that must not be claimed ahead.
+//! 3. `select` stops at the first job with too low a priority, or at a [`RiskyJob`] that the [`Admission`] names.
 
-use std::time::Duration;
-
-use esker_db_api::LONGEST_SLEEP;
-
-use super::claim_end::Crash;
-use crate::{Claim, Claimed, Gate, Job, LocalName, Name, NextTime, death_reason, is_suspect, last_error};
-
-/// The most jobs that one look for unused places of tenants returns (CQ-28).
-pub const MAX_UNUSED_PLACES: usize = 256;
-
-/// The result of polling a queue.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum QueuePoll {
-    /// A claim would find work now.
-    Ready {
-        /// An upper bound for the priorities of the ready jobs. It is `i64::MAX` if only a claim can tell them.
-        priority: i64,
-        /// The time of the store's clock.
-        now: i64,
-    },
-    /// A claim has no work before this time, unless the queue changes. `None` means that nothing is scheduled.
-    Idle(Option<NextTime>),
-    /// Like `Idle`, but a job could start now if it had a place of its tenant.
-    BehindTenant(Option<NextTime>),
-}
-
-impl QueuePoll {
-    /// Combines the time of the next claim or death with the highest priority of a ready job, if that is known.
-    pub fn new(next_work: Option<NextTime>, priority: Option<i64>) -> Self {
-        match next_work {
-            Some(time) if time.wait.is_zero() => Self::Ready {
-                priority: priority.unwrap_or(i64::MAX),
-                now: time.at,
-            },
-            later => Self::Idle(later),
-        }
-    }
-
-    /// Adds the time from which the first job that waits for its tenant could otherwise start.
-    #[must_use]
-    pub fn or_behind_tenant(self, from: Option<NextTime>) -> Self {
-        match (self, from) {
-            (Self::Idle(next), Some(from)) if from.wait.is_zero() => Self::BehindTenant(next),
-            (Self::Idle(next), Some(from)) => {
-                Self::Idle(next.filter(|next| next.at <= from.at).or(Some(from)))
-            }
-            _ => self,
-        }
-    }
-
-    /// Returns when the queue next has a job to claim or to mark as dead (CQ-07).
-    pub fn next_work(self) -> Option<NextTime> {
-        match self {
-            Self::Ready { now, .. } => Some(NextTime::new(now, now)),
-            Self::Idle(time) | Self::BehindTenant(time) => time,
-        }
-    }
-}
-
-/// The jobs that a claim may take. A suspect is a last attempt that follows an expired claim or a
-/// stored [`Crash::Worker`] (CJ-21).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Admission {
-    /// Any job.
-    All,
-    /// The claim takes the first suspect and then ends.
-    UpToSuspect,
-    /// The claim ends before the first suspect.
-    NoSuspects,
-    /// The claim ends before the first last attempt.
-    NoLastAttempts,
-}
-
-impl Admission {
-    /// True if the claim's worker runs suspects alone.
-    pub fn isolates(self) -> bool {
-        self != Self::All
-    }
-}
-
-/// Returns whether a job gets its last attempt back instead of becoming dead (CJ-47).
-///
-/// That applies if the attempt's claim has expired, and the job did not run alone, so that another job may have caused
-/// the crash. `crash` is the job's stored crash. Claiming a suspect stores [`Crash::Worker`], so that value shows that
-/// the job has run alone. A job with only one attempt is never spared.
-pub fn is_spared(job: &Job, crash: Option<Crash>, now: i64) -> bool {
-    let is_sweep = false;
-    death_reason(job, now, is_sweep) == Some(last_error::MAX_ATTEMPTS)
-        && job.options.max_attempts > 1
-        && crash != Some(Crash::Worker)
-}
-
-/// The job at which its [`Admission`] has ended a claim.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RiskyJob {
-    /// True if it must run alone. Otherwise it is a last attempt that must not run beside such a job.
-    pub is_suspect: bool,
-    /// True if it is the last of the claimed jobs.
-    pub is_claimed: bool,
-    /// Its visibility timeout, which bounds its wait for other workers.
-    pub visibility_timeout_s: i64,
-}
-
-impl RiskyJob {
-    /// The longest time for which this job waits for other handlers to end. The wait needs a limit, because one of
-    /// those handlers may itself wait for this job.
-    pub fn longest_wait(self) -> Duration {
-        Duration::from_secs(self.visibility_timeout_s.unsigned_abs()).min(LONGEST_SLEEP)
-    }
-}
+use super::{
+    claim_end::Crash,
+    isolation::{Admission, RiskyJob},
+};
+use crate::{Claim, Claimed, Gate, Job, LocalName, Name, is_suspect};
 
 /// A request for the first jobs of a queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -140,6 +30,17 @@ pub struct ClaimRequest {
 }
 
 impl ClaimRequest {
+    /// A request for jobs of any priority.
+    pub fn new(queue: Name, count: usize, admission: Admission) -> Self {
+        Self {
+            queue,
+            count,
+            ahead: 0,
+            min_priority: i64::MIN,
+            admission,
+        }
+    }
+
     /// The most jobs for this request, with those ahead. A queue with limits or turns gives none ahead (CQ-40).
     pub fn count_with_ahead(&self, gate: &Gate) -> usize {
         if gate.counts_claims() || gate.settings.concurrency.is_some() {
@@ -151,7 +52,7 @@ impl ClaimRequest {
 
     /// The most of these ready jobs that may be claimed. A claim goes on ahead only while all of its jobs are plain
     /// first attempts. An expired claim rules that out, so a job that kills its worker gets only one attempt back.
-    pub fn claimable<'j>(&self, ready: impl Iterator<Item = &'j Job>) -> usize {
+    pub fn limit_for_ready<'j>(&self, ready: impl Iterator<Item = &'j Job>) -> usize {
         let is_plain_first_attempt = |job: &&Job| {
             let is_first_of_several =
                 job.attempts == 0 && job.claim_expires_at.is_none() && job.options.max_attempts > 1;
@@ -159,17 +60,6 @@ impl ClaimRequest {
             is_first_of_several && !has_key && job.expires_at.is_none()
         };
         ready.take_while(is_plain_first_attempt).count().max(self.count)
-    }
-
-    /// A request for jobs of any priority.
-    pub fn new(queue: Name, count: usize, admission: Admission) -> Self {
-        Self {
-            queue,
-            count,
-            ahead: 0,
-            min_priority: i64::MIN,
-            admission,
-        }
     }
 
     /// Returns how many of the queue's first ready jobs to claim, and the job at which the admission has stopped the

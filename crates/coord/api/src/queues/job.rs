@@ -103,16 +103,22 @@ pub fn last_attempt_error(given: Option<String>, before: Option<String>) -> Stri
         .unwrap_or_else(|| last_error::MAX_ATTEMPTS.to_owned())
 }
 
+/// The occasion on which a job may be found dead (CQ-06).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DeathCheck {
+    /// A claim checks at most [`MAX_EXPIRED_PER_CLAIM`] jobs for each reason, and skips jobs held by another worker.
+    AtClaim,
+    /// A sweep checks all jobs, and also takes expired jobs away from their workers.
+    AtSweep,
+}
+
 /// Returns why a live job must become dead at `now`, or `None` if it stays live. The reason is
 /// [`last_error::EXPIRED`] or [`last_error::MAX_ATTEMPTS`]; for the latter, [`last_attempt_error`] provides the
 /// message.
-///
-/// A claim applies this to at most [`MAX_EXPIRED_PER_CLAIM`] jobs for each reason, and skips jobs held by another
-/// worker. A `sweep` applies it to all jobs, and also takes expired jobs away from their workers (CQ-06).
-pub fn death_reason(job: &Job, now: i64, sweep: bool) -> Option<&'static str> {
+pub fn death_reason(job: &Job, now: i64, check: DeathCheck) -> Option<&'static str> {
     let claim_expired = is_claim_expired(job, now);
     if job.expires_at.is_some_and(|expires| expires <= now)
-        && (sweep || job.worker.is_none() || claim_expired)
+        && (check == DeathCheck::AtSweep || job.worker.is_none() || claim_expired)
     {
         return Some(last_error::EXPIRED);
     }
@@ -209,13 +215,19 @@ mod tests {
     #[test]
     fn cq_05_the_expiry_comes_before_the_lack_of_attempts() {
         let spent = claimed(200, 3);
-        assert_eq!(death_reason(&spent, 200, false), None);
-        assert_eq!(death_reason(&spent, 201, false), Some(last_error::MAX_ATTEMPTS));
+        assert_eq!(death_reason(&spent, 200, DeathCheck::AtClaim), None);
+        assert_eq!(
+            death_reason(&spent, 201, DeathCheck::AtClaim),
+            Some(last_error::MAX_ATTEMPTS)
+        );
         let both = Job {
             expires_at: Some(150),
             ..spent
         };
-        assert_eq!(death_reason(&both, 201, false), Some(last_error::EXPIRED));
+        assert_eq!(
+            death_reason(&both, 201, DeathCheck::AtClaim),
+            Some(last_error::EXPIRED)
+        );
     }
 
     #[test]
@@ -224,9 +236,12 @@ mod tests {
             expires_at: Some(150),
             ..claimed(200, 1)
         };
-        assert_eq!(death_reason(&held, 160, false), None);
-        assert_eq!(death_reason(&held, 160, true), Some(last_error::EXPIRED));
-        assert_eq!(death_reason(&held, 149, true), None);
+        assert_eq!(death_reason(&held, 160, DeathCheck::AtClaim), None);
+        assert_eq!(
+            death_reason(&held, 160, DeathCheck::AtSweep),
+            Some(last_error::EXPIRED)
+        );
+        assert_eq!(death_reason(&held, 149, DeathCheck::AtSweep), None);
     }
 
     #[test]

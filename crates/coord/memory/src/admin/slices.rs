@@ -3,14 +3,11 @@
 use std::ops::RangeInclusive;
 
 use esker_coord_api::{
-    BoxFuture, BulkAction, ItemSize, Job, JobSlice, JobState, Name, Result, SliceCounts, SliceEngine,
-    StepReset, StreamEngine as _, channels,
+    BoxFuture, BulkAction, DeathCheck, ItemSize, Job, JobSlice, JobState, Name, Result, SliceCounts,
+    SliceEngine, StepReset, StreamEngine as _, channels, death_reason,
 };
 
-use crate::{
-    MemoryEngine,
-    queues::dead::{DeathCheck, is_past_retention},
-};
+use crate::{MemoryEngine, queues::dead::is_past_retention};
 
 /// Returns `true` if a bulk action applies to this job.
 fn qualifies(job: &Job, action: BulkAction, now: i64) -> bool {
@@ -18,7 +15,7 @@ fn qualifies(job: &Job, action: BulkAction, now: i64) -> bool {
     match action {
         BulkAction::Redrive | BulkAction::Purge => is_dead,
         BulkAction::Sweep if is_dead => is_past_retention(job, now),
-        BulkAction::Sweep => DeathCheck::Sweep.reason(job, now).is_some(),
+        BulkAction::Sweep => death_reason(job, now, DeathCheck::AtSweep).is_some(),
     }
 }
 

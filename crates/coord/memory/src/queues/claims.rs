@@ -9,12 +9,12 @@
 use std::mem::take;
 
 use esker_coord_api::{
-    Budget, ClaimReply, ClaimRequest, Claimed, Crash, Gate, Job, JobState, LocalName, MAX_EXPIRED_PER_CLAIM,
-    MAX_TURNS_PER_CLAIM, Name, NextTime, QueuePoll, QueueSettings, SettingsEdit, claim_sort_key, is_ahead,
-    is_claim_expired, is_claimable, is_spared,
+    Budget, ClaimReply, ClaimRequest, Claimed, Crash, DeathCheck, Gate, Job, JobState, LocalName,
+    MAX_EXPIRED_PER_CLAIM, MAX_TURNS_PER_CLAIM, Name, NextTime, QueuePoll, QueueSettings, SettingsEdit,
+    claim_sort_key, is_ahead, is_claim_expired, is_claimable, is_spared,
 };
 
-use super::{Jobs, Row, dead::DeathCheck};
+use super::{Jobs, Row};
 
 /// The unexpired claims of a queue.
 struct ValidClaims {
@@ -39,7 +39,7 @@ impl Jobs {
         }
         // Bring the queue up to date: mark expired and exhausted jobs as dead, and wake the parent jobs that waited for
         // them.
-        let dead = self.move_to_dead(queue, now, DeathCheck::Claim, MAX_EXPIRED_PER_CLAIM, |_| true);
+        let dead = self.move_to_dead(queue, now, DeathCheck::AtClaim, MAX_EXPIRED_PER_CLAIM, |_| true);
         self.settle_steps(now);
         self.rewind(queue, now);
 
@@ -78,7 +78,7 @@ impl Jobs {
                 job.payload.as_bytes().len()
             })
             .collect::<Vec<_>>();
-        ready.truncate(request.claimable(ready.iter().map(|(job, _)| *job)));
+        ready.truncate(request.limit_for_ready(ready.iter().map(|(job, _)| *job)));
         let (count, risky) = request.select(ready.into_iter(), gate.settings.isolate);
 
         let claim = |(position, row): (usize, &mut Row)| {

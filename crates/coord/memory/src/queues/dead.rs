@@ -1,33 +1,18 @@
 //! Marks jobs as dead, and redrives and deletes dead ones (CQ-05, CQ-06, CI-02).
 
 use esker_coord_api::{
-    COMPENSATION_NOTE, Job, JobState, Name, StepReset, death_reason, is_claim_expired, last_attempt_error,
-    last_error,
+    COMPENSATION_NOTE, DeathCheck, Job, JobState, Name, StepReset, death_reason, is_claim_expired,
+    last_attempt_error, last_error,
 };
 
 use super::{Jobs, Row, UniqueKey, claim_ends::make_pending};
-
-/// The call that looks for jobs to mark as dead.
-#[derive(Clone, Copy, PartialEq)]
-pub(crate) enum DeathCheck {
-    /// A claim leaves the jobs with a valid claim alone.
-    Claim,
-    /// A sweep also takes expired jobs away from their workers.
-    Sweep,
-}
-
-impl DeathCheck {
-    pub(crate) fn reason(self, job: &Job, now: i64) -> Option<&'static str> {
-        death_reason(job, now, self == Self::Sweep)
-    }
-}
 
 impl Jobs {
     /// Marks the `wanted` jobs as dead that have expired or used all attempts, and deletes the `wanted` dead jobs
     /// past their retention (CQ-06). Returns how many it has marked.
     pub(crate) fn sweep(&mut self, queue: &Name, now: i64, wanted: impl Fn(i64) -> bool) -> u64 {
         let moved = self
-            .move_to_dead(queue, now, DeathCheck::Sweep, usize::MAX, &wanted)
+            .move_to_dead(queue, now, DeathCheck::AtSweep, usize::MAX, &wanted)
             .len() as u64;
         self.delete_dead_if(queue, .., usize::MAX, |Row { job, .. }| {
             wanted(job.id) && is_past_retention(job, now)
@@ -136,9 +121,9 @@ impl Jobs {
             .rows_mut(queue)
             .filter(|row| !row.is_locked && row.job.state != JobState::Dead && wanted(row.job.id));
         for Row { job, .. } in live {
-            let (count, error) = match check.reason(job, now) {
+            let (count, error) = match death_reason(job, now, check) {
                 None => {
-                    if check == DeathCheck::Claim && is_claim_expired(job, now) {
+                    if check == DeathCheck::AtClaim && is_claim_expired(job, now) {
                         // The claim has expired, so the job must be claimable again. If the clock was set back, its
                         // `run_at` could be in the future.
                         job.run_at = job.run_at.min(now);
@@ -173,7 +158,7 @@ pub(crate) fn is_past_retention(job: &Job, now: i64) -> bool {
 impl Row {
     /// Returns `true` if the job has expired or used all attempts, so that its queue's next claim marks it as dead.
     pub(super) fn is_about_to_die(&self, now: i64) -> bool {
-        DeathCheck::Claim.reason(&self.job, now).is_some()
+        death_reason(&self.job, now, DeathCheck::AtClaim).is_some()
     }
 }
 

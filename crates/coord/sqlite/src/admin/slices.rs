@@ -5,8 +5,8 @@
 use std::ops::RangeInclusive;
 
 use esker_coord_api::{
-    BoxFuture, BulkAction, ItemSize, JobSlice, Name, Result, SliceCounts, SliceEngine, StreamEngine as _,
-    channels,
+    BoxFuture, BulkAction, DeathCheck, ItemSize, JobSlice, Name, Result, SliceCounts, SliceEngine,
+    StreamEngine as _, channels,
 };
 use rusqlite::{Connection, OptionalExtension, Params, Row};
 
@@ -15,7 +15,7 @@ use crate::{
     Error, Savepoint, SqliteEngine,
     queues::{
         dead,
-        jobs::{DeathCheck, find_queue, live_jobs_without_payload, move_if_dead, read_live},
+        jobs::{find_queue, live_jobs_without_payload, move_if_dead, read_live},
         state::{State, state},
     },
     streams::{self, event_key},

@@ -81,7 +81,7 @@ pub(crate) fn claim(
     }
 
     let (mut claimed, crashes) = due(conn, id, queue, allowed_count, now)?;
-    claimed.truncate(request.claimable(claimed.iter()));
+    claimed.truncate(request.limit_for_ready(claimed.iter()));
     // The request may end the claim early at a suspect, or at a last attempt that the worker does not want.
     let (count, risky) = request.select(claimed.iter().zip(crashes), gate.settings.isolate);
     claimed.truncate(count);

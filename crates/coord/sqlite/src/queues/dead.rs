@@ -5,12 +5,12 @@
 
 use std::ops::RangeInclusive;
 
-use esker_coord_api::{Job, Name, StepReset, channels};
+use esker_coord_api::{DeathCheck, Job, Name, StepReset, channels};
 use rusqlite::{Connection, OptionalExtension, Params, params};
 
 use super::{
     has_begun,
-    jobs::{DeathCheck, MAX_INLINE_BYTES, find_queue, live_jobs_without_payload, move_if_dead, read_live},
+    jobs::{MAX_INLINE_BYTES, find_queue, live_jobs_without_payload, move_if_dead, read_live},
     keys::take_key,
     state::{State, state},
 };

@@ -2,11 +2,13 @@
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
-use esker_coord_api::{ClaimRequest, Crash, Job, JobState, MAX_EXPIRED_PER_CLAIM, Name, is_spared};
+use esker_coord_api::{
+    ClaimRequest, Crash, DeathCheck, Job, JobState, MAX_EXPIRED_PER_CLAIM, Name, is_spared,
+};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{
-    jobs::{self, DeathCheck, live_jobs_without_payload, read_crash, read_live},
+    jobs::{self, live_jobs_without_payload, read_crash, read_live},
     settings,
     state::{State, state, unclaimed},
 };

@@ -3,8 +3,8 @@
 //! The column `in_journal` says that the job's changes are recorded in its queue's journal.
 
 use esker_coord_api::{
-    Claim, Crash, Job, JobState, LocalName, Name, Payload, QueueOptions, death_reason, is_claimable,
-    last_attempt_error, last_error,
+    Claim, Crash, DeathCheck, Job, JobState, LocalName, Name, Payload, QueueOptions, death_reason,
+    is_claimable, last_attempt_error, last_error,
 };
 use rusqlite::{Connection, OptionalExtension, Row, params, types::Type};
 
@@ -168,15 +168,6 @@ pub(crate) fn move_to_dead(
     steps::end(conn, job.id, "dead", now)
 }
 
-/// The occasion on which a job may be found dead.
-#[derive(Clone, Copy, PartialEq)]
-pub(crate) enum DeathCheck {
-    /// An expired job lives while a worker has a valid claim on it.
-    AtClaim,
-    /// An expired job dies even then.
-    AtSweep,
-}
-
 /// Moves a live job to the dead ones if it has expired or has used its last attempt. If it did, returns the job's error.
 pub(crate) fn move_if_dead(
     conn: &Connection,
@@ -185,7 +176,7 @@ pub(crate) fn move_if_dead(
     now: i64,
     check: DeathCheck,
 ) -> rusqlite::Result<Option<String>> {
-    let error = match death_reason(job, now, check == DeathCheck::AtSweep) {
+    let error = match death_reason(job, now, check) {
         None => return Ok(None),
         // Keep the error of the last attempt in the message.
         Some(last_error::MAX_ATTEMPTS) => last_attempt_error(None, job.last_error.clone()),
