@@ -30,7 +30,7 @@ pub use admin::{
     activity::{ACTIVITY_MINUTES, Activity, ActivityByQueue},
     counters::LaggingCounter,
     details::{JobDetails, JobFacts, Parent},
-    engine::AdminEngine,
+    engine::{AdminEngine, JobCounting},
     inspect::{
         BlockedKeys, ConsumerInspection, Inspection, LockInspection, QueueInspection, ScheduleInspection,
         StreamInspection,

@@ -32,7 +32,7 @@ use axum::{
     response::{IntoResponse as _, Response},
     routing::get,
 };
-use esker_coord_runtime::{Inspection, Store, engine};
+use esker_coord_runtime::{Inspection, JobCounting, Store, engine};
 
 pub use metrics::metrics;
 use notice::{NOTICE, Notice};
@@ -134,6 +134,5 @@ async fn show(store: &Store, query: &str) -> Result<View, Problem> {
 
 /// Reads the queues' names and the locks, without counting jobs.
 async fn outline(store: &Store) -> Result<Inspection, Problem> {
-    let counts_jobs = false;
-    Ok(engine(store).outline(counts_jobs).await?)
+    Ok(engine(store).outline(JobCounting::Optional).await?)
 }

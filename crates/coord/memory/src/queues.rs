@@ -197,7 +197,7 @@ impl Jobs {
 
     /// Shortens the claims that seem to have begun in the future, because the clock was set back (CX-14). Each then
     /// expires at the latest when a claim made now would.
-    pub(crate) fn cut_leases(&mut self, queue: &Name, now: i64) {
+    pub(crate) fn shorten_future_claims(&mut self, queue: &Name, now: i64) {
         for Row { job, .. } in self.rows_mut(queue) {
             if job.claimed_at > Some(now.saturating_add(CLOCK_TOLERANCE)) {
                 let end = now.saturating_add(job.options.visibility_timeout_s);

@@ -255,9 +255,9 @@ impl ForwardedRun<'_> {
         }
         let has_failed = error.text().is_some();
         // If the job dies, this records which steps a redrive must repeat.
-        error = Remote::conclude(self.job, error).await;
+        error = Remote::prepare_redrive(self.job, error).await;
 
-        // Only a failure has a text. If `conclude` has dropped the text, an earlier redrive also covers this error,
+        // Only a failure has a text. If `prepare_redrive` has dropped the text, an earlier redrive also covers this error,
         // and the job runs again instead of failing (CP-15).
         if has_failed && error.text().is_none() {
             self.cancel_report();

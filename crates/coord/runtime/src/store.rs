@@ -7,9 +7,9 @@ use std::{any::Any, sync::Arc, time::Duration};
 use esker_db_api::Instant;
 
 use crate::{
-    Effects, Engine, Error, ForeignTransaction, Inspection, LocalName, Lock, LockAttempt, Name, NewJob,
-    Outbox, Payload, Queue, QueueOptions, Result, Schedule, Stream, Transaction, WakeReceiver, ceil_seconds,
-    channels,
+    Effects, Engine, Error, ForeignTransaction, Inspection, JobCounting, LocalName, Lock, LockAttempt, Name,
+    NewJob, Outbox, Payload, Queue, QueueOptions, Result, Schedule, Stream, Transaction, WakeReceiver,
+    ceil_seconds, channels,
     locks::{
         cleanup::Cleanups,
         lock::unique_owner,
@@ -262,6 +262,5 @@ pub fn engine(store: &Store) -> &dyn Engine {
 
 /// Like [`Store::inspect`](Store::inspect), without the streams and schedules, of which there can be millions (CI-22).
 pub async fn inspect_without_streams(store: &Store) -> Result<Inspection> {
-    // `true` includes the job counts of the queues.
-    store.engine.outline(true).await
+    store.engine.outline(JobCounting::Required).await
 }

@@ -281,7 +281,7 @@ impl Faults for Connection {
 fn describe_save(call: &StepCall, value: &Payload) -> Event {
     let name = call.name.as_str();
     let is_retried = String::from_utf8_lossy(value.as_bytes()).contains(r#""retry_in":1"#);
-    if is_retried || !call.is_answer {
+    if is_retried || !call.delivers_value {
         return Event::NoteSaved(call.job, name.to_owned());
     }
 

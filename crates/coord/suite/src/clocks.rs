@@ -273,7 +273,7 @@ pub async fn cx_14_claims_and_rates_from_the_future_are_cut_to_their_lengths(wor
 
     world.set(NOW).await;
     for queue in ["claimed", "limited", "unknown"] {
-        world.inner().cut_leases(name(queue)).await.unwrap();
+        world.inner().shorten_future_claims(name(queue)).await.unwrap();
     }
     assert_eq!(job(&claimed, near).await.claim_expires_at, Some(NOW + 9002));
     assert_eq!(job(&claimed, far).await.claim_expires_at, Some(NOW + 30));

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use esker_coord_runtime::{
-    ConsumerFailure, ConsumerQuery, ConsumerStatus, Error, JobError, Result, Store, StoredFailure, Trim,
-    Worker, prepare_trim,
+    ConsumerFailure, ConsumerQuery, ConsumerStatus, Error, JobCounting, JobError, Result, Store,
+    StoredFailure, Trim, Worker, prepare_trim,
 };
 use tokio::{sync::Barrier, task::JoinSet};
 
@@ -393,7 +393,15 @@ pub async fn ci_22_the_pages_of_streams_add_up_to_the_inspection(world: World) {
     }
     assert_eq!(store.inspect_streams("", 0).await.unwrap(), []);
     assert_eq!(store.inspect_streams("ab\0", 9).await.unwrap(), all[4..]);
-    assert_eq!(world.inner().outline(true).await.unwrap().streams, []);
+    assert_eq!(
+        world
+            .inner()
+            .outline(JobCounting::Required)
+            .await
+            .unwrap()
+            .streams,
+        []
+    );
 }
 
 pub async fn ci_23_lag_counts_the_stored_events_and_the_age_of_the_next(world: World) {

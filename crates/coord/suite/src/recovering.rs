@@ -487,7 +487,7 @@ pub async fn cp_15_a_step_that_only_looks_like_a_fatal_error_gets_no_note(world:
     let claim = claim(&world).await;
 
     let mut answer = unasked(&claim, "answer (fatal)", "true");
-    answer.is_answer = true;
+    answer.delivers_value = true;
     let signal = StepCall::new(
         name("q"),
         id,

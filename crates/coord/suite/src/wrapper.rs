@@ -7,12 +7,12 @@ use esker_coord_runtime::{
     CheckedJob, CheckedSchedule, Child, Claim, ClaimEnd, ConsumerChange, ConsumerDeletion, ConsumerQuery,
     ConsumerStatus, Controls, Crash, DeclinedJob, Engine, EngineEffects, EngineTransaction, Enqueued,
     Exchange, ExchangeReply, Firing, ForeignTransaction, FoundJobs, HeldSnapshot, Inspection, ItemSize, Job,
-    JobCount, JobDetails, JobExtras, JobList, JobListing, JobQuery, JobScan, JobSlice, JobState, KeyKind,
-    LocalName, LockAttempt, LockEngine, LockReply, LockRequest, Name, NewEvent, NextTime, Owners, Payload,
-    QueueEngine, QueuePoll, QueueSettings, ReadFrom, Result, SavedOffset, ScheduleEngine, ScheduleQuery,
-    SettingsEdit, SliceCounts, SliceEngine, Step, StepCall, StepReply, StepReset, StoredConsumer,
-    StoredFailure, StoredSchedule, StreamEngine, StreamEvent, StreamInspection, Tables, TransactionEngine,
-    WakeEngine, WakeReceiver, WorkerEngine, WorkflowEngine,
+    JobCount, JobCounting, JobDetails, JobExtras, JobList, JobListing, JobQuery, JobScan, JobSlice, JobState,
+    KeyKind, LocalName, LockAttempt, LockEngine, LockReply, LockRequest, Name, NewEvent, NextTime, Owners,
+    Payload, QueueEngine, QueuePoll, QueueSettings, ReadFrom, Result, SavedOffset, ScheduleEngine,
+    ScheduleQuery, SettingsEdit, SliceCounts, SliceEngine, Step, StepCall, StepReply, StepReset,
+    StoredConsumer, StoredFailure, StoredSchedule, StreamEngine, StreamEvent, StreamInspection, Tables,
+    TransactionEngine, WakeEngine, WakeReceiver, WorkerEngine, WorkflowEngine,
 };
 
 type Reply<'e, T> = BoxFuture<'e, Result<T>>;
@@ -106,7 +106,7 @@ calls! {
         absence(id: i64) -> Reply<'_, AbsenceReason>;
         blocked_keys() -> Reply<'_, Vec<BlockedKeys>>;
         report_result(queue: Name, claim: Claim, result: String) -> Reply<'_, ()>;
-        cut_leases(queue: Name) -> Reply<'_, ()>;
+        shorten_future_claims(queue: Name) -> Reply<'_, ()>;
         run_now(queue: Name, id: i64) -> Reply<'_, bool>;
         delete_dead(queue: Name, id: i64) -> Reply<'_, bool>;
         forget_idempotency_keys(queue: Name) -> Reply<'_, ()>;
@@ -150,7 +150,7 @@ calls! {
     }
     AdminEngine {
         inspect() -> Reply<'_, Inspection>;
-        outline(counts_jobs: bool) -> Reply<'_, Inspection>;
+        outline(counting: JobCounting) -> Reply<'_, Inspection>;
         owners() -> Reply<'_, Owners>;
         job_details(queue: Name, id: i64) -> Reply<'_, Option<JobDetails>>;
         scan_jobs(queue: Name, list: JobList) -> Reply<'_, JobScan>;

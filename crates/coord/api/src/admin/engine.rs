@@ -13,14 +13,22 @@ use crate::{
     worker::declined_job::DeclinedJob,
 };
 
+/// Whether the caller of [`AdminEngine::outline`] needs the queues' job counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum JobCounting {
+    /// The engine counts the jobs.
+    Required,
+    /// The engine may leave the counts at 0.
+    Optional,
+}
+
 /// The part of an [`Engine`](crate::Engine) for the dashboard and the commands.
 pub trait AdminEngine: Send + Sync {
     /// Returns a summary of the store's contents (CI-01).
     fn inspect(&self) -> BoxFuture<'_, Result<Inspection>>;
 
     /// Like [`inspect`](Self::inspect), but leaves out the streams and schedules, of which there can be millions (CI-22).
-    /// If `counts_jobs` is `false`, it may also leave the queues' job counts at 0.
-    fn outline(&self, counts_jobs: bool) -> BoxFuture<'_, Result<Inspection>>;
+    fn outline(&self, counting: JobCounting) -> BoxFuture<'_, Result<Inspection>>;
 
     /// Returns all queue settings and the declared schedules, with the apps whose code declares them.
     fn owners(&self) -> BoxFuture<'_, Result<Owners>>;

@@ -140,7 +140,7 @@ pub trait QueueEngine: Send + Sync {
 
     /// Repairs a queue after the clock was set back: each claim that began in the future is shortened to last only its
     /// own length from now (CX-14).
-    fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>>;
+    fn shorten_future_claims(&self, queue: Name) -> BoxFuture<'_, Result<()>>;
 
     /// Makes a pending job with a future start ready now, and returns whether it did. If the job's handler is suspended
     /// in calls of `sleep`, those end now too (CI-05).

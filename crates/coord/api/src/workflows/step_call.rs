@@ -58,7 +58,7 @@ pub struct StepCall {
     /// True if the value of this `Save` or `Wait` goes to the handler. A step with a value then gets `order` as its
     /// [`Step::answer_order`](crate::Step::answer_order), unless it has one, and its `is_unreadable` is cleared.
     #[doc(hidden)]
-    pub is_answer: bool,
+    pub delivers_value: bool,
     /// The `Step::timer` of a step that a `Wait` creates.
     #[doc(hidden)]
     pub timer: Option<Timer>,
@@ -76,7 +76,7 @@ impl StepCall {
             name,
             action,
             order: None,
-            is_answer: false,
+            delivers_value: false,
             timer: None,
             also_awaited: Vec::new(),
         }
@@ -115,7 +115,7 @@ impl StepCall {
             call["worker"] = const_hex::encode(claim.worker.as_str()).into();
         }
         call["order"] = self.order.into();
-        call["is_answer"] = self.is_answer.into();
+        call["is_answer"] = self.delivers_value.into();
         call["timer"] = self.timer.map(Timer::as_str).into();
 
         match &self.action {

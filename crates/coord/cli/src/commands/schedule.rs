@@ -1,7 +1,7 @@
 //! `esker schedule`: adds and removes schedules, and runs them.
 
 use esker_coord::{SchedulerOptions, Store};
-use esker_coord_runtime::{ScheduleQuery, all_schedules, engine};
+use esker_coord_runtime::{JobCounting, ScheduleQuery, all_schedules, engine};
 use esker_db_api::parse_seconds;
 use serde_json::json;
 
@@ -197,7 +197,13 @@ async fn list(store: &Store, json: bool) -> anyhow::Result<Exit> {
     }
     output::line(rows.trim_fmt())?;
 
-    if !schedules.is_empty() && engine(store).outline(false).await?.scheduler().is_none() {
+    if !schedules.is_empty()
+        && engine(store)
+            .outline(JobCounting::Optional)
+            .await?
+            .scheduler()
+            .is_none()
+    {
         eprintln!("no process is running these schedules; start one with `esker schedule run`");
     }
     Ok(Exit::Done)

@@ -2,7 +2,7 @@
 
 use esker_coord_api::{
     ActivityByQueue, AdminEngine, BoxFuture, DeclinedJob, FoundJobs, HeldSnapshot, Inspection, JobCount,
-    JobDetails, JobList, JobListing, JobQuery, JobScan, Name, Owners, Result, Tables,
+    JobCounting, JobDetails, JobList, JobListing, JobQuery, JobScan, Name, Owners, Result, Tables,
 };
 
 use crate::{MemoryEngine, admin::inspect::inspect};
@@ -12,7 +12,7 @@ impl AdminEngine for MemoryEngine {
         self.view(inspect)
     }
 
-    fn outline(&self, _counts_jobs: bool) -> BoxFuture<'_, Result<Inspection>> {
+    fn outline(&self, _counting: JobCounting) -> BoxFuture<'_, Result<Inspection>> {
         self.view(|state, now| Inspection {
             streams: Vec::new(),
             schedules: Vec::new(),

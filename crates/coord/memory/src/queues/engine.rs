@@ -236,8 +236,8 @@ impl QueueEngine for MemoryEngine {
         })
     }
 
-    fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
-        self.write(|state, now, _| state.jobs.cut_leases(&queue, now))
+    fn shorten_future_claims(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
+        self.write(|state, now, _| state.jobs.shorten_future_claims(&queue, now))
     }
 
     fn run_now(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {

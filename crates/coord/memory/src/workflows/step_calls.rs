@@ -47,7 +47,7 @@ impl Jobs {
                 step.value = Some(value.clone());
                 step.answered_at = Some(now);
                 step.begin_order = order;
-                step.answer_order = order.filter(|_| call.is_answer);
+                step.answer_order = order.filter(|_| call.delivers_value);
                 self.note_saved_step(call.job);
             }
             (StepAction::Spawn(_), None) => {
@@ -77,7 +77,7 @@ impl Jobs {
                     step.timer = call.timer;
                 }
                 wait(&mut step, *seconds, now);
-                if call.is_answer && step.value.is_some() {
+                if call.delivers_value && step.value.is_some() {
                     step.begin_order = step.begin_order.or(order);
                     step.answer_order = step.answer_order.or(order);
                     step.is_unreadable = false;

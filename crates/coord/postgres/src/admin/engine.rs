@@ -2,7 +2,7 @@
 
 use esker_coord_api::{
     ActivityByQueue, AdminEngine, BoxFuture, DeclinedJob, FoundJobs, HeldSnapshot, Inspection, JobCount,
-    JobDetails, JobList, JobListing, JobQuery, JobScan, Name, Owners, Result, Tables,
+    JobCounting, JobDetails, JobList, JobListing, JobQuery, JobScan, Name, Owners, Result, Tables,
 };
 
 use crate::{
@@ -21,7 +21,8 @@ impl AdminEngine for PostgresEngine {
         self.run(move |database| async move { inspect::inspect(&database, Scope::Everything).await })
     }
 
-    fn outline(&self, counts_jobs: bool) -> BoxFuture<'_, Result<Inspection>> {
+    fn outline(&self, counting: JobCounting) -> BoxFuture<'_, Result<Inspection>> {
+        let counts_jobs = counting == JobCounting::Required;
         self.run(
             move |database| async move { inspect::inspect(&database, Scope::Outline { counts_jobs }).await },
         )

@@ -31,7 +31,7 @@ const MOVE_SCHEDULE: &str = "UPDATE {schema}.schedules SET next_at = $3 WHERE na
 
 /// Shortens a queue's claims that began in the future. If there were any, it wakes the queue's workers, because those
 /// claims expire earlier than the workers expect.
-pub(crate) async fn cut_leases(database: &Database, queue: &Name) -> Result<(), Error> {
+pub(crate) async fn shorten_future_claims(database: &Database, queue: &Name) -> Result<(), Error> {
     let cut = database
         .write(
             CUT_LEASES,

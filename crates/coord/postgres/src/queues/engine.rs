@@ -196,8 +196,8 @@ impl QueueEngine for PostgresEngine {
         )
     }
 
-    fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
-        self.run(move |database| async move { rewind::cut_leases(&database, &queue).await })
+    fn shorten_future_claims(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
+        self.run(move |database| async move { rewind::shorten_future_claims(&database, &queue).await })
     }
 
     fn run_now(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {

@@ -34,14 +34,14 @@ const SAVE: &str = "SELECT {schema}.save_steps($1, $2, $3, $4, $5, $6, $7, $8)";
 
 impl SaveStep {
     /// Converts a call that saves a step of the claimed job, has an order, and returns the result to the handler
-    /// (`is_answer`), or that saves the job's result. Returns `None` for any other call, which cannot be batched.
+    /// (`delivers_value`), or that saves the job's result. Returns `None` for any other call, which cannot be batched.
     pub(crate) fn of(now: Option<i64>, call: &StepCall) -> Option<Self> {
         let StepAction::Save(claim, result) = &call.action else {
             return None;
         };
         let is_usual = match call.order {
-            Some(_) => call.is_answer,
-            None => !call.is_answer && call.name.as_str() == RESULT_STEP,
+            Some(_) => call.delivers_value,
+            None => !call.delivers_value && call.name.as_str() == RESULT_STEP,
         };
         (is_usual && call.job == claim.id).then(|| Self {
             now,
@@ -58,7 +58,7 @@ impl SaveStep {
         let save = StepAction::Save(self.claim.clone(), self.result.clone());
         let mut call = StepCall::new(self.queue.clone(), self.claim.id, self.name.clone(), save);
         call.order = self.order;
-        call.is_answer = self.order.is_some();
+        call.delivers_value = self.order.is_some();
         StepStatement::new(self.now, &call)
     }
 }

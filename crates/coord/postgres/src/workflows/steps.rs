@@ -45,7 +45,7 @@ impl StepStatement {
                 .map(|claim| escape(claim.worker.as_str()).into_owned()),
             argument,
             call.order.map(|order| order.to_string()),
-            Some(call.is_answer.to_string()),
+            Some(call.delivers_value.to_string()),
             call.timer.map(|timer| timer.as_str().to_owned()),
         ])
     }

@@ -37,7 +37,7 @@ async fn save(store: &Store, claim: &Claim, step: &str, value: &'static str) -> 
         name(step),
         StepAction::Save(claim.clone(), value.into()),
     );
-    (call.order, call.is_answer) = (Some(1), true);
+    (call.order, call.delivers_value) = (Some(1), true);
     engine(store).step(call).await.unwrap()
 }
 

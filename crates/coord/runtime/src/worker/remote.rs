@@ -110,8 +110,8 @@ impl<'a> Remote<'a> {
 
     /// Prepares the redrive of a job that dies of this error, and returns the error to store. The worker does that anyway,
     /// so this is for a caller that needs the result.
-    pub async fn conclude(attempt: &Attempt, error: JobError) -> JobError {
-        attempt.conclude(error).await
+    pub async fn prepare_redrive(attempt: &Attempt, error: JobError) -> JobError {
+        attempt.prepare_redrive(error).await
     }
 
     /// Sets the job's result, or the reason why it could not be sent. It is stored once the run has succeeded.

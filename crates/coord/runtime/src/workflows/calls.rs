@@ -73,7 +73,7 @@ impl Attempt {
         let order = self.replay().next_order();
         let mut save = self.step_call(name, StepAction::Save(self.handle.claim.clone(), value.clone()));
         save.order = Some(order);
-        save.is_answer = true;
+        save.delivers_value = true;
 
         let mut step = Step::named(name);
         let reply = self.write_step(save).await;

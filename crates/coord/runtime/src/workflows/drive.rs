@@ -19,7 +19,7 @@ impl Attempt {
         let mut handler = pin!(async {
             match handler.await {
                 Ok(()) => self.admit_completion().await,
-                Err(error) => Err(Box::pin(self.conclude(error)).await),
+                Err(error) => Err(Box::pin(self.prepare_redrive(error)).await),
             }
         });
         let mut driver = Driver::new(

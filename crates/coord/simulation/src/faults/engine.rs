@@ -7,12 +7,12 @@ use esker_coord_runtime::{
     CheckedJob, CheckedSchedule, Child, Claim, ClaimEnd, ConsumerChange, ConsumerDeletion, ConsumerQuery,
     ConsumerStatus, Controls, Crash, DeclinedJob, Engine, EngineEffects, EngineTransaction, Enqueued,
     Exchange, ExchangeReply, Firing, ForeignTransaction, FoundJobs, HeldSnapshot, Inspection, ItemSize, Job,
-    JobCount, JobDetails, JobExtras, JobList, JobListing, JobQuery, JobScan, JobSlice, JobState, KeyKind,
-    LocalName, LockAttempt, LockEngine, LockReply, LockRequest, Name, NewEvent, NextTime, Owners, Payload,
-    QueueEngine, QueuePoll, QueueSettings, ReadFrom, Result, SavedOffset, ScheduleEngine, ScheduleQuery,
-    SettingsEdit, SliceCounts, SliceEngine, Step, StepCall, StepReply, StepReset, StoredConsumer,
-    StoredFailure, StoredSchedule, StreamEngine, StreamEvent, StreamInspection, Tables, TransactionEngine,
-    WakeEngine, WakeReceiver, WorkerEngine, WorkflowEngine, engine,
+    JobCount, JobCounting, JobDetails, JobExtras, JobList, JobListing, JobQuery, JobScan, JobSlice, JobState,
+    KeyKind, LocalName, LockAttempt, LockEngine, LockReply, LockRequest, Name, NewEvent, NextTime, Owners,
+    Payload, QueueEngine, QueuePoll, QueueSettings, ReadFrom, Result, SavedOffset, ScheduleEngine,
+    ScheduleQuery, SettingsEdit, SliceCounts, SliceEngine, Step, StepCall, StepReply, StepReset,
+    StoredConsumer, StoredFailure, StoredSchedule, StreamEngine, StreamEvent, StreamInspection, Tables,
+    TransactionEngine, WakeEngine, WakeReceiver, WorkerEngine, WorkflowEngine, engine,
 };
 
 use super::{Effect, FaultyEngine, transaction::FaultyTransaction};
@@ -128,7 +128,7 @@ impl QueueEngine for FaultyEngine {
         absence(id: i64) -> AbsenceReason;
         blocked_keys() -> Vec<BlockedKeys>;
         report_result(queue: Name, claim: Claim, result: String) -> ();
-        cut_leases(queue: Name) -> ();
+        shorten_future_claims(queue: Name) -> ();
         run_now(queue: Name, id: i64) -> bool;
         delete_dead(queue: Name, id: i64) -> bool;
         forget_idempotency_keys(queue: Name) -> ();
@@ -303,7 +303,7 @@ impl StreamEngine for FaultyEngine {
 impl AdminEngine for FaultyEngine {
     forward! {
         inspect() -> Inspection;
-        outline(counts_jobs: bool) -> Inspection;
+        outline(counting: JobCounting) -> Inspection;
         owners() -> Owners;
         job_details(queue: Name, id: i64) -> Option<JobDetails>;
         scan_jobs(queue: Name, list: JobList) -> JobScan;

@@ -2,7 +2,7 @@
 
 use esker_coord_api::{
     ActivityByQueue, AdminEngine, BoxFuture, DeclinedJob, FoundJobs, HeldSnapshot, Inspection, JobCount,
-    JobDetails, JobList, JobListing, JobQuery, JobScan, Name, Owners, Result, Tables,
+    JobCounting, JobDetails, JobList, JobListing, JobQuery, JobScan, Name, Owners, Result, Tables,
 };
 
 use crate::{
@@ -23,8 +23,8 @@ impl AdminEngine for SqliteEngine {
         })
     }
 
-    fn outline(&self, counts_jobs: bool) -> BoxFuture<'_, Result<Inspection>> {
-        self.read_at(move |snapshot, now| inspect::outline(snapshot.connection(), counts_jobs, now))
+    fn outline(&self, counting: JobCounting) -> BoxFuture<'_, Result<Inspection>> {
+        self.read_at(move |snapshot, now| inspect::outline(snapshot.connection(), counting, now))
     }
 
     fn owners(&self) -> BoxFuture<'_, Result<Owners>> {

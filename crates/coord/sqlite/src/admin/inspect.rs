@@ -4,7 +4,8 @@
 //! priority.
 
 use esker_coord_api::{
-    ConsumerInspection, Inspection, LockInspection, QueueInspection, ScheduleInspection, StreamInspection,
+    ConsumerInspection, Inspection, JobCounting, LockInspection, QueueInspection, ScheduleInspection,
+    StreamInspection,
 };
 use rusqlite::{Connection, OptionalExtension, params};
 
@@ -75,14 +76,14 @@ pub(crate) fn inspect(conn: &Connection, now: i64) -> Result<Inspection, Error> 
     Ok(Inspection {
         streams: streams(conn, "", u32::MAX)?,
         schedules: schedules(conn)?,
-        ..outline(conn, true, now)?
+        ..outline(conn, JobCounting::Required, now)?
     })
 }
 
-/// Like `inspect`, without the streams and schedules. If `counts_jobs` is `false`, the queues have only their names.
-pub(crate) fn outline(conn: &Connection, counts_jobs: bool, now: i64) -> Result<Inspection, Error> {
+/// Like `inspect`, without the streams and schedules. If counting is optional, the queues have only their names.
+pub(crate) fn outline(conn: &Connection, counting: JobCounting, now: i64) -> Result<Inspection, Error> {
     Ok(Inspection {
-        queues: if counts_jobs {
+        queues: if counting == JobCounting::Required {
             queues(conn, now)?
         } else {
             queue_names(conn)?

@@ -50,7 +50,7 @@ const REWIND_ROUNDS: &str = concat!(
 const SCHEDULES: &str = "SELECT id, spec, next_at FROM esker_schedules";
 const MOVE_SCHEDULE: &str = "UPDATE esker_schedules SET next_at = ?2 WHERE id = ?1";
 
-/// Returns whether the queue has claims that are dated in the future, which [`cut_leases`] would shorten. This needs no
+/// Returns whether the queue has claims that are dated in the future, which [`shorten_future_claims`] would shorten. This needs no
 /// write lock.
 pub(crate) fn has_future_leases(conn: &Connection, queue: &Name, now: i64) -> Result<bool, Error> {
     let Some(id) = find_queue(conn, queue)? else {
@@ -60,7 +60,7 @@ pub(crate) fn has_future_leases(conn: &Connection, queue: &Name, now: i64) -> Re
 }
 
 /// Shortens the claims that were made in the future, as if they had been made now.
-pub(crate) fn cut_leases(tx: &mut Savepoint<'_>, queue: &Name, now: i64) -> Result<(), Error> {
+pub(crate) fn shorten_future_claims(tx: &mut Savepoint<'_>, queue: &Name, now: i64) -> Result<(), Error> {
     let conn = tx.connection();
     let Some(id) = find_queue(conn, queue)? else {
         return Ok(());

@@ -176,13 +176,13 @@ impl QueueEngine for SqliteEngine {
         })
     }
 
-    fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
+    fn shorten_future_claims(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let name = queue.clone();
             let has_work = self
                 .read_at(move |snapshot, now| rewind::has_future_leases(snapshot.connection(), &name, now));
             if has_work.await? {
-                self.write_at(move |tx, now| rewind::cut_leases(tx, &queue, now))
+                self.write_at(move |tx, now| rewind::shorten_future_claims(tx, &queue, now))
                     .await?;
             }
             Ok(())

@@ -288,7 +288,7 @@ async fn run(
         Act::Prune => told(engine.prune(queue.clone()).await?.at),
         Act::Wait(seconds) => {
             let mut wait = call(StepAction::Wait(claim.clone(), *seconds));
-            (wait.order, wait.is_answer) = (Some(*seconds % 100), *seconds != 0);
+            (wait.order, wait.delivers_value) = (Some(*seconds % 100), *seconds != 0);
             wait.timer = (*seconds == 50).then_some(Timer::Sleep);
             let mut sleep = call(StepAction::Sleep(claim.clone()));
             sleep.also_awaited.push(name("B"));

@@ -260,7 +260,7 @@ async fn shorten_future_claims(
         maintenance.has_clocks_to_check.notified().await;
         let queues = take(&mut *lock(&maintenance.to_check_clock));
         for queue in queues {
-            if let Err(error) = engine.cut_leases(queue).await {
+            if let Err(error) = engine.shorten_future_claims(queue).await {
                 tracing::debug!(
                     error = error.report(),
                     "could not look for claims from the future"

@@ -92,7 +92,7 @@ impl Attempt {
     pub(crate) async fn end_run<T>(&self, call: &Call<'_>, error: JobError) -> T {
         // Wait until no step's work is running. The order 0 goes before all saved results.
         call.wait_to_fail(Rank::Recorded(0)).await;
-        self.abort(Box::pin(self.conclude(error)).await);
+        self.abort(Box::pin(self.prepare_redrive(error)).await);
 
         // `abort` asks the worker to drop the handler. Until then this call keeps its permit, so no other call runs.
         pending().await

@@ -219,7 +219,7 @@ impl Attempt {
                 None => {}
             }
 
-            // The store saves `order` as the step's `begin_order`, and with `is_answer` as its `answer_order`, unless
+            // The store saves `order` as the step's `begin_order`, and with `delivers_value` as its `answer_order`, unless
             // the step has them already. `step` gets the same changes, because it goes into the cache.
             let order = self.replay().next_order();
             let mut wait = self.step_call(
@@ -227,7 +227,7 @@ impl Attempt {
                 StepAction::Wait(self.handle.claim.clone(), deadline.seconds),
             );
             wait.order = Some(order);
-            wait.is_answer = rank.is_some();
+            wait.delivers_value = rank.is_some();
             wait.timer = deadline.timer;
             step.begin_order.get_or_insert(order);
             step.is_unreadable = false;

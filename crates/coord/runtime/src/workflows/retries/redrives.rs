@@ -19,7 +19,7 @@ use crate::{
 impl Attempt {
     /// Takes the error that has ended the handler, and returns the one to store. If the job dies, this saves `Fatal`
     /// for the steps that a redrive should retry: the one that the error is about, and the unhandled ones.
-    pub(crate) async fn conclude(&self, error: JobError) -> JobError {
+    pub(crate) async fn prepare_redrive(&self, error: JobError) -> JobError {
         let failures = take(&mut self.replay().run.failures);
         let (Ok(error) | Err(error)) = failures.prepare_redrive(self, error).await;
         error
