@@ -66,7 +66,7 @@ impl Observers {
                 RunOutcome::Acked => "done",
                 RunOutcome::Retried { .. } => "retried",
                 RunOutcome::Failed { .. } => "dead",
-                RunOutcome::Released | RunOutcome::Snoozed => "released",
+                RunOutcome::Released | RunOutcome::Postponed => "released",
                 RunOutcome::Lost => "lost",
             },
             wait: job.facts.wait.get().copied(),

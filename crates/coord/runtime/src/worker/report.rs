@@ -13,8 +13,8 @@ pub(crate) enum RunOutcome {
     Failed { panicked: bool },
     /// The job was given back without counting the attempt.
     Released,
-    /// Like `Released`, but the job continues at a later time.
-    Snoozed,
+    /// Like `Released`, but the job continues later: it sleeps, was snoozed or declined, or is replayed.
+    Postponed,
     /// The claim had ended before the result could be stored.
     Lost,
 }
@@ -48,7 +48,7 @@ impl WorkReport {
             RunOutcome::Acked => (&mut self.acked, false),
             RunOutcome::Retried { panicked } => (&mut self.retried, panicked),
             RunOutcome::Failed { panicked } => (&mut self.failed, panicked),
-            RunOutcome::Released | RunOutcome::Snoozed => (&mut self.released, false),
+            RunOutcome::Released | RunOutcome::Postponed => (&mut self.released, false),
             RunOutcome::Lost => (&mut self.lost, false),
         };
 

@@ -59,7 +59,7 @@ impl Maintenance {
     pub(super) fn count(&self, queue: Name, outcome: RunOutcome, has_failed_step: bool, waited_s: i64) {
         // A job sleeps through the back-off of a step (CI-33).
         let has_failed = matches!(outcome, RunOutcome::Retried { .. } | RunOutcome::Failed { .. })
-            || has_failed_step && outcome == RunOutcome::Snoozed;
+            || has_failed_step && outcome == RunOutcome::Postponed;
         let added = Activity::new((outcome == RunOutcome::Acked).into(), has_failed.into(), waited_s);
         if added != Activity::default() {
             lock(&self.activity).entry(queue).or_default().add(added);

@@ -13,7 +13,7 @@ use futures_util::future::select;
 
 use super::RunContext;
 use crate::{
-    ClaimEnd, JobState, Name, Outcome, Result, StepAction, StepCall, StepReply, backoff, last_error,
+    ClaimEnd, Crash, JobState, Name, Outcome, Result, StepAction, StepCall, StepReply, backoff, last_error,
     worker::{
         attempt::{Attempt, interruption::Interruption},
         error::{FailureAction, FailureCause, JobError, JobFailure},
@@ -31,7 +31,7 @@ pub(super) enum Verdict {
     /// The handler has succeeded, so the job is acknowledged as done.
     Ack,
     /// A transaction of the handler has acknowledged the job, if it was committed.
-    InTransaction,
+    AckedInTransaction,
     /// The handler waits for a timer, a signal or child jobs. This request to the store suspends the job until then.
     Sleep(Box<StepCall>),
     /// The job is retried, delayed, released or marked as dead, as the error's `action` says.
@@ -42,7 +42,7 @@ impl Verdict {
     /// The verdict of a handler that has returned or panicked.
     pub(super) fn of(done: Result<Result<(), JobError>, Box<dyn Any + Send>>, job: &Attempt) -> Self {
         match done {
-            Ok(Ok(())) if job.is_acked_in_transaction.load(Relaxed) => Self::InTransaction,
+            Ok(Ok(())) if job.is_acked_in_transaction.load(Relaxed) => Self::AckedInTransaction,
             Ok(Ok(())) => Self::Ack,
             Ok(Err(error)) => Self::NotDone(error, FailureCause::Error),
             Err(panic) => {
@@ -76,7 +76,7 @@ impl Verdict {
             Self::Ack => writer.ack().await,
             Self::Sleep(call) => Box::pin(writer.sleep(&call)).await,
             Self::NotDone(error, cause) => Box::pin(writer.end_claim(error, cause)).await,
-            Self::InTransaction => {
+            Self::AckedInTransaction => {
                 // The worker cannot see whether the transaction was committed, so it tries to store a retry. A commit
                 // has ended the claim, so a lost claim counts as an acknowledgement.
                 let error = JobError::retry("the handler's transaction was not committed");
@@ -89,6 +89,16 @@ impl Verdict {
             }
         }
     }
+}
+
+/// How to end the claim of a job that is not done.
+struct EndPlan {
+    /// The change that the store makes to the job.
+    change: ClaimEnd,
+    /// The crash to store with the job.
+    crash: Option<Crash>,
+    /// What the worker expects to report.
+    outcome: RunOutcome,
 }
 
 /// Stores the verdict of one run.
@@ -118,96 +128,43 @@ impl VerdictWriter<'_> {
         let engine = &self.job.handle.engine;
         let sleep = || async move {
             let reply = engine.step(call.clone()).await?;
-            Ok((reply != StepReply::Refused).then_some(RunOutcome::Snoozed))
+            Ok((reply != StepReply::Refused).then_some(RunOutcome::Postponed))
         };
-        self.write_with_retries(RunOutcome::Snoozed, sleep).await
+        self.write_with_retries(RunOutcome::Postponed, sleep).await
     }
 
-    /// Stores the end of a run that has not completed its job.
-    ///
-    /// It translates twice. The `FailureAction` in `error` is what the run asks for. That becomes a `ClaimEnd`, the
-    /// change that the store makes to the job, and then a `RunOutcome`, which the worker reports.
+    /// Stores the end of a run that has not completed its job. `error.action` says what the run asks for.
     async fn end_claim(&self, error: JobError, cause: FailureCause) -> Result<RunOutcome> {
         let job = self.job;
-        let action = error.action;
-        let process = match action {
+        let process = match error.action {
             FailureAction::Crash => ProcessOutcome::Crashed,
             _ => ProcessOutcome::Survived,
         };
         self.end_isolation(process).await;
 
-        // A saved step may have reset the stored count (CP-11). The back-off and the job's death depend on the count,
-        // so a failure asks for the current one.
-        let attempt = match action {
+        let attempt = match error.action {
+            // A saved step may have reset the stored count (CP-11), on which the back-off and the job's death depend.
             FailureAction::Retry(_) | FailureAction::Crash | FailureAction::Fail => {
                 job.counted_attempts().await
             }
-
             // The other actions skip that read, so that a stopping worker can release its jobs at once.
             _ => job.attempts,
         };
-        let usual_delay = || backoff(attempt, job.options.backoff_base_s);
-        let retry = |delay: Option<i64>| ClaimEnd::Retry {
-            error: error.text.clone(),
-            delay: delay.unwrap_or_else(usual_delay),
-        };
 
-        let is_spared = action == FailureAction::Crash && self.spares_last_attempt(attempt).await?;
-        let (end, crash) = match action {
-            FailureAction::Retry(delay) => (retry(delay), None),
-            FailureAction::Crash if is_spared => {
-                let end = ClaimEnd::Decline {
-                    reason: error.to_string(),
-                    delay: usual_delay(),
-                };
-                (end, Some(self.context.placement().crash_extent()))
-            }
-            FailureAction::Crash => (retry(None), Some(self.context.placement().crash_extent())),
-            FailureAction::Fail => (ClaimEnd::Fail(error.text.clone()), None),
-            FailureAction::Snooze(delay) => (ClaimEnd::Snooze(delay.max(1)), None),
-            // The remaining actions store the job's previous crash again, so that its next run is isolated too.
-            FailureAction::Release | FailureAction::Replay => {
-                (ClaimEnd::Release, job.previous_crash.get().copied())
-            }
-            FailureAction::Decline(delay) => {
-                let reason = error.to_string();
-                (
-                    ClaimEnd::Decline { reason, delay },
-                    job.previous_crash.get().copied(),
-                )
-            }
-        };
-
-        // Classify the change for the worker's report. A spared crash is reported as a retry, and a `Replay` as a
-        // snooze. A `Retry` without attempts left makes the job dead.
         let panicked = cause == FailureCause::Panic;
-        let outcome = match end {
-            _ if is_spared => RunOutcome::Retried { panicked },
-            ClaimEnd::Retry { .. } if attempt < job.options.max_attempts => RunOutcome::Retried { panicked },
-            ClaimEnd::Retry { .. } | ClaimEnd::Fail(_) => RunOutcome::Failed { panicked },
-            ClaimEnd::Release if action == FailureAction::Release => RunOutcome::Released,
-            ClaimEnd::Release | ClaimEnd::Snooze(_) | ClaimEnd::Decline { .. } => RunOutcome::Snoozed,
+        let plan = if error.action == FailureAction::Crash && self.spares_last_attempt(attempt).await? {
+            self.plan_spared_crash(&error, attempt, panicked)
+        } else {
+            self.plan_end(&error, attempt, panicked)
         };
 
         // `error.step` names a step whose saved value the handler could not decode. (If the step's own work has failed,
         // `workflows/retries.rs` clears the field first.) The mark needs the claim, so it precedes the last write.
-        if let (RunOutcome::Failed { .. }, Some(step)) = (outcome, &error.step) {
+        if let (RunOutcome::Failed { .. }, Some(step)) = (plan.outcome, &error.step) {
             self.mark_unreadable(step).await;
         }
 
-        let handle = &job.handle;
-        let end = end.with_short_error();
-        // A late write may have changed the count of attempts, so the store says whether the job has died (CJ-45).
-        let write = || async {
-            let ending = (handle.engine).end_claim(handle.queue(), handle.claim.clone(), end.clone(), crash);
-            Ok(ending.await?.map(|state| match outcome {
-                _ if state == JobState::Dead => RunOutcome::Failed { panicked },
-                RunOutcome::Failed { .. } => RunOutcome::Retried { panicked },
-                other => other,
-            }))
-        };
-        let outcome = self.write_with_retries(outcome, write).await?;
-
+        let outcome = self.write_end(plan, panicked).await?;
         if matches!(outcome, RunOutcome::Retried { .. } | RunOutcome::Failed { .. }) {
             let failure = JobFailure {
                 error: error.text.unwrap_or_default(),
@@ -218,6 +175,87 @@ impl VerdictWriter<'_> {
             job.facts.failure.get_or_init(|| failure);
         }
         Ok(outcome)
+    }
+
+    /// Translates the error's action into a change of the job. `attempt` is the number of the attempt that has ended.
+    fn plan_end(&self, error: &JobError, attempt: i64, panicked: bool) -> EndPlan {
+        let job = self.job;
+        let retry = |delay: Option<i64>| EndPlan {
+            change: ClaimEnd::Retry {
+                error: error.text.clone(),
+                delay: delay.unwrap_or_else(|| backoff(attempt, job.options.backoff_base_s)),
+            },
+            crash: None,
+            outcome: if attempt < job.options.max_attempts {
+                RunOutcome::Retried { panicked }
+            } else {
+                RunOutcome::Failed { panicked }
+            },
+        };
+        let give_back = |change, outcome| EndPlan {
+            change,
+            // The job's previous crash is stored again, so that its next run is isolated too.
+            crash: job.previous_crash.get().copied(),
+            outcome,
+        };
+
+        match error.action {
+            FailureAction::Retry(delay) => retry(delay),
+            FailureAction::Crash => EndPlan {
+                crash: Some(self.context.placement().crash_extent()),
+                ..retry(None)
+            },
+            FailureAction::Fail => EndPlan {
+                change: ClaimEnd::Fail(error.text.clone()),
+                crash: None,
+                outcome: RunOutcome::Failed { panicked },
+            },
+            FailureAction::Snooze(delay) => EndPlan {
+                change: ClaimEnd::Snooze(delay.max(1)),
+                crash: None,
+                outcome: RunOutcome::Postponed,
+            },
+            FailureAction::Release => give_back(ClaimEnd::Release, RunOutcome::Released),
+            FailureAction::Replay => give_back(ClaimEnd::Release, RunOutcome::Postponed),
+            FailureAction::Decline(delay) => {
+                let reason = error.to_string();
+                give_back(ClaimEnd::Decline { reason, delay }, RunOutcome::Postponed)
+            }
+        }
+    }
+
+    /// Plans a retry that uses no attempt. `Decline` is the change that stores an error and a delay without counting one.
+    fn plan_spared_crash(&self, error: &JobError, attempt: i64, panicked: bool) -> EndPlan {
+        EndPlan {
+            change: ClaimEnd::Decline {
+                reason: error.to_string(),
+                delay: backoff(attempt, self.job.options.backoff_base_s),
+            },
+            crash: Some(self.context.placement().crash_extent()),
+            outcome: RunOutcome::Retried { panicked },
+        }
+    }
+
+    /// Stores a plan. A late write may have changed the count of attempts, so the store's answer overrides the plan on
+    /// whether the job has died (CJ-45).
+    async fn write_end(&self, plan: EndPlan, panicked: bool) -> Result<RunOutcome> {
+        let EndPlan {
+            change,
+            crash,
+            outcome,
+        } = plan;
+        let handle = &self.job.handle;
+        let change = change.with_short_error();
+        let write = || async {
+            let ending =
+                (handle.engine).end_claim(handle.queue(), handle.claim.clone(), change.clone(), crash);
+            Ok(ending.await?.map(|state| match outcome {
+                _ if state == JobState::Dead => RunOutcome::Failed { panicked },
+                RunOutcome::Failed { .. } => RunOutcome::Retried { panicked },
+                other => other,
+            }))
+        };
+        self.write_with_retries(outcome, write).await
     }
 
     /// Returns whether a crash has ended the job's last attempt in a process that it shared with others. That
