@@ -1,7 +1,9 @@
 //! A claimed job as its handler sees it. The handler and the worker that supervises it (`run.rs`) share this state.
 //!
-//! The worker polls the handler through `drive`, and waits for `interrupted` at the same time
-//! (`attempt/interruption.rs`). `attempt/requests.rs` has the run's requests to the store.
+//! The handler gets the public methods here, and those for steps in `workflows`. They record what it has asked for: a
+//! timeout, a token, or an acknowledgement in its transaction. The worker polls the handler meanwhile, and reads those
+//! records to decide when the run ends (`attempt/interruption.rs`) and what to store (`run/verdict.rs`).
+//! `attempt/requests.rs` has the run's requests to the store.
 
 pub(crate) mod facts;
 pub(super) mod interruption;
@@ -20,11 +22,12 @@ use std::{
 use esker_db_api::Instant;
 use serde::Serialize;
 use serde_json::value::RawValue;
-use tokio::{sync::Notify, task::JoinHandle};
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use self::{
     facts::{FailureObserver, OutcomeFacts},
+    interruption::InterruptionState,
     result_waits::ResultWaits,
 };
 use super::{error::JobError, executors::ExecutorSlot, served_queue::ServedQueue};
@@ -47,13 +50,7 @@ pub struct Attempt {
     pub(super) lease: Lease,
     /// The token that tells the handler to stop. It exists only if the handler has asked for it.
     cancellation: OnceLock<CancellationToken>,
-    /// True if a transaction of the handler, or of another program, acknowledges the job instead of the worker.
-    pub(crate) is_acked_in_transaction: AtomicBool,
-    /// True if a cancellation must stop the handler although another program acknowledges the job (CJ-23). When the
-    /// claim ends, the worker then asks the store whether the job was cancelled or acknowledged.
-    pub(super) stays_cancellable: AtomicBool,
-    /// True once a transaction of the handler has saved a step, which locks the job until that transaction ends.
-    pub(crate) is_locked_by_save: AtomicBool,
+    pub(crate) transaction: HandlerTransaction,
     /// The worker's own token, which is cancelled when the worker is told to stop.
     pub(crate) stopping: CancellationToken,
     /// The child of `stopping` that the handler gets, so that a handler cannot stop the worker.
@@ -63,14 +60,7 @@ pub struct Attempt {
     pub(crate) sequencer: Sequencer,
     /// True if a step that cannot be decoded retries the job instead of making it dead.
     pub(crate) retries_undecodable: AtomicBool,
-    timeout_at: Mutex<Option<Instant>>,
-    /// Set when the job is to sleep.
-    pub(super) sleep_request: OnceLock<Box<StepCall>>,
-    /// An error that ends the run without reaching the handler.
-    abort_error: Mutex<Option<JobError>>,
-    /// Wakes `interrupted` after a change to `timeout_at`, `sleep_request` or `abort_error`.
-    interruption_changed: Notify,
-    pub(super) has_timed_out: AtomicBool,
+    pub(super) interruption: InterruptionState,
     /// A listener for this run's failure. If it is set, it is told instead of the worker's own listener. It is dropped
     /// after the outcome is stored.
     pub(super) observer: OnceLock<Arc<dyn FailureObserver>>,
@@ -84,19 +74,37 @@ pub struct Attempt {
     /// The dispatcher's record of handlers that wait for other jobs' results, with which it ends a deadlock. It
     /// is set once the job has a slot.
     pub(super) result_waits: OnceLock<Arc<ResultWaits>>,
-    /// Set if this run is isolated because of that crash (CJ-21).
-    pub(crate) previous_crash: OnceLock<Crash>,
-    /// True if the isolation has succeeded, so that another crash would be this job's fault.
-    pub(crate) runs_alone: AtomicBool,
-    /// True while the job waits to be isolated. Its stored count of attempts is lowered by one meanwhile, so that a
-    /// crash during the wait does not use up its last attempt.
-    pub(super) is_attempt_uncounted: AtomicBool,
+    pub(crate) isolation: IsolationState,
     /// The value that the handler has returned. It is kept until the middleware around the handler has succeeded.
     pub(super) result: Mutex<Option<EncodedResult>>,
     /// The handler's task after it was aborted, so that the worker can wait until it has really ended.
     pub(super) aborted_task: Mutex<Option<HandlerTask>>,
     /// A workflow compares two readings to learn whether the handler went on after a step's error.
     pub(crate) call_count: AtomicU64,
+}
+
+/// What the handler's own transaction does to the job. The worker cannot see whether that transaction commits.
+#[derive(Default)]
+pub(crate) struct HandlerTransaction {
+    /// True if a transaction of the handler, or of another program, acknowledges the job instead of the worker.
+    pub(crate) acks_job: AtomicBool,
+    /// True if a cancellation must stop the handler although another program acknowledges the job (CJ-23). When the
+    /// claim ends, the worker then asks the store whether the job was cancelled or acknowledged.
+    pub(super) stays_cancellable: AtomicBool,
+    /// True once it has saved a step, which locks the job until the transaction ends.
+    pub(crate) has_locked_job: AtomicBool,
+}
+
+/// The state of a run that follows a crash, and so should run alone (CJ-21). Other runs keep the defaults.
+#[derive(Default)]
+pub(crate) struct IsolationState {
+    /// The crash because of which this run is isolated.
+    pub(crate) previous_crash: OnceLock<Crash>,
+    /// True if the isolation has succeeded, so that another crash would be this job's fault.
+    pub(crate) runs_alone: AtomicBool,
+    /// True while the job waits to be isolated. Its stored count of attempts is lowered by one meanwhile, so that a
+    /// crash during the wait does not use up its last attempt.
+    pub(super) is_attempt_uncounted: AtomicBool,
 }
 
 impl Attempt {
@@ -110,28 +118,20 @@ impl Attempt {
             handle,
             lease,
             cancellation: OnceLock::new(),
-            is_acked_in_transaction: AtomicBool::new(false),
-            stays_cancellable: AtomicBool::new(false),
-            is_locked_by_save: AtomicBool::new(false),
+            transaction: HandlerTransaction::default(),
             stopping,
             stopping_child: OnceLock::new(),
             replay: Mutex::default(),
             sequencer: Sequencer::default(),
             retries_undecodable: AtomicBool::new(false),
-            timeout_at: Mutex::default(),
-            sleep_request: OnceLock::new(),
-            abort_error: Mutex::default(),
-            interruption_changed: Notify::new(),
-            has_timed_out: AtomicBool::new(false),
+            interruption: InterruptionState::default(),
             observer: OnceLock::new(),
             facts: OutcomeFacts::default(),
             this: this.clone(),
             served_queue,
             slot: OnceLock::new(),
             result_waits: OnceLock::new(),
-            previous_crash: OnceLock::new(),
-            runs_alone: AtomicBool::new(false),
-            is_attempt_uncounted: AtomicBool::new(false),
+            isolation: IsolationState::default(),
             result: Mutex::default(),
             aborted_task: Mutex::default(),
             call_count: AtomicU64::new(0),
@@ -152,10 +152,7 @@ impl Attempt {
     /// [grace period](crate::WorkOptions::grace) to clean up.
     pub fn set_timeout(&self, timeout: Duration) {
         let timeout_at = Instant::now().checked_add(timeout);
-        *self.timeout_at.lock().unwrap_or_else(PoisonError::into_inner) = timeout_at;
-        self.sequencer
-            .with_progress(|state| state.timeout_at = timeout_at);
-        self.interruption_changed.notify_one();
+        self.set_timeout_at(timeout_at);
     }
 
     /// Returns a token that is cancelled when the worker is told to stop (CJ-20). The handler then has the
@@ -208,7 +205,7 @@ impl Attempt {
                 "the claim was lost before the transaction was committed",
             ));
         }
-        self.is_acked_in_transaction.store(true, Relaxed);
+        self.transaction.acks_job.store(true, Relaxed);
         Ok(())
     }
 
@@ -237,7 +234,7 @@ impl Attempt {
     /// }
     /// ```
     pub fn leave_ack_to_sql(&self) -> i64 {
-        self.is_acked_in_transaction.store(true, Relaxed);
+        self.transaction.acks_job.store(true, Relaxed);
         self.token()
     }
 
@@ -273,7 +270,7 @@ impl Attempt {
     }
 
     /// Cancels the handler's `cancellation` token, and returns whether the handler has asked for that token.
-    pub(super) fn cancel(&self) -> bool {
+    pub(super) fn cancel_token(&self) -> bool {
         let token = self.cancellation.get();
         token.map(CancellationToken::cancel).is_some()
     }

@@ -121,12 +121,12 @@ impl<'a> Remote<'a> {
 
     /// True if the run ends because its job falls asleep.
     pub fn is_asleep(attempt: &Attempt) -> bool {
-        attempt.sleep_request.get().is_some()
+        attempt.interruption.sleep_request.get().is_some()
     }
 
     /// True if the run ends because of its timeout.
     pub fn has_timed_out(attempt: &Attempt) -> bool {
-        attempt.has_timed_out.load(Relaxed)
+        attempt.interruption.has_timed_out.load(Relaxed)
     }
 
     /// Returns the run's slot. The caller must keep it until the process has ended the run.
@@ -145,13 +145,13 @@ impl<'a> Remote<'a> {
     /// of the handler's calls, and may lock the job until the transaction ends.
     pub fn note_save_in(attempt: &Attempt) {
         attempt.count_call();
-        attempt.is_locked_by_save.store(true, Relaxed);
+        attempt.transaction.has_locked_job.store(true, Relaxed);
     }
 
     /// Notes that the process will acknowledge the job itself, in SQL, so that the worker must not. Unlike with
     /// [`Attempt::leave_ack_to_sql`], a cancellation of the job still reaches the handler (CJ-23).
     pub fn leave_ack_to_process(attempt: &Attempt) {
-        attempt.stays_cancellable.store(true, Relaxed);
+        attempt.transaction.stays_cancellable.store(true, Relaxed);
         attempt.leave_ack_to_sql();
     }
 

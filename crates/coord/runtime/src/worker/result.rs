@@ -32,7 +32,9 @@ impl Attempt {
     pub(super) async fn store_held_result(&self) -> Result<(), JobError> {
         let result = self.result.lock().unwrap_or_else(PoisonError::into_inner).take();
         match result {
-            Some(result) if !self.has_timed_out.load(Relaxed) => Box::pin(self.store_result(result)).await,
+            Some(result) if !self.interruption.has_timed_out.load(Relaxed) => {
+                Box::pin(self.store_result(result)).await
+            }
             _ => Ok(()),
         }
     }
@@ -41,7 +43,7 @@ impl Attempt {
     async fn store_result(&self, result: EncodedResult) -> Result<(), JobError> {
         let handle = &self.handle;
         // A job that the handler's own transaction has acknowledged cannot save another step.
-        if !self.is_acked_in_transaction.load(Relaxed) {
+        if !self.transaction.acks_job.load(Relaxed) {
             let save = StepAction::Save(handle.claim.clone(), kept_form(&result));
             self.send_step_call(self.step_call(&Name::trusted(RESULT_STEP), save))
                 .await?;

@@ -131,8 +131,8 @@ async fn supervise(
 
     // Only a handler that has asked for its cancellation token gets time to clean up. After a timeout it gets the grace
     // period, with its claim still renewed. After a lost claim it gets the rest of the lease.
-    let has_timed_out = job.has_timed_out.load(Relaxed);
-    let has_token = job.cancel();
+    let has_timed_out = job.interruption.has_timed_out.load(Relaxed);
+    let has_token = job.cancel_token();
     let may_clean_up = has_token && (has_timed_out || matches!(verdict, Err(ClaimLoss::Ended)));
     if may_clean_up {
         let time_is_over = async {
@@ -184,7 +184,7 @@ async fn supervise(
             }
         }
         // Cancel again, because the task may have asked for its cancellation token only after the first call.
-        job.cancel();
+        job.cancel_token();
     }
 
     match verdict {

@@ -113,7 +113,7 @@ impl StartGate {
         }
 
         // `begin_isolation` has set `previous_crash` in both cases above.
-        let follows_crash = job.previous_crash.get().is_some();
+        let follows_crash = job.isolation.previous_crash.get().is_some();
         let mut has_waited = follows_crash;
 
         if permits.extra_process.is_none() {
@@ -146,7 +146,8 @@ impl StartGate {
                 .enter(is_suspect, Duration::from_secs(timeout_s.unsigned_abs()));
             permits.group = stopping.run_until_cancelled(Box::pin(entering)).await?;
         }
-        job.runs_alone
+        job.isolation
+            .runs_alone
             .store(follows_crash && permits.group.is_some(), Relaxed);
 
         job.recount_attempt().await.ok()?;
@@ -185,16 +186,16 @@ impl Attempt {
         };
         tracing::warn!(queue = %self.queue, job = self.id, "a job's last attempt follows a crash; {plan}");
 
-        self.previous_crash.get_or_init(|| crash);
-        self.is_attempt_uncounted.store(true, Relaxed);
+        self.isolation.previous_crash.get_or_init(|| crash);
+        self.isolation.is_attempt_uncounted.store(true, Relaxed);
         self.set_attempts(self.attempts - 1).await
     }
 
     /// Restores the count of attempts that `begin_isolation` has lowered, before the job starts or is released.
     pub(super) async fn recount_attempt(&self) -> Result<()> {
-        if self.is_attempt_uncounted.load(Relaxed) {
+        if self.isolation.is_attempt_uncounted.load(Relaxed) {
             self.set_attempts(self.attempts).await?;
-            self.is_attempt_uncounted.store(false, Relaxed);
+            self.isolation.is_attempt_uncounted.store(false, Relaxed);
         }
         Ok(())
     }

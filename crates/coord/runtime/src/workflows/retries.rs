@@ -201,7 +201,7 @@ where
         }
         .encode());
     }
-    if policy.fails_on_crash && job.runs_alone.load(Relaxed) {
+    if policy.fails_on_crash && job.isolation.runs_alone.load(Relaxed) {
         Box::pin(begin_alone(job, name)).await?;
     }
 

@@ -86,7 +86,7 @@ impl Attempt {
             StepReply::Stored(_) => {
                 // The transaction locks the job from here on, so the run's other writes must time out rather than
                 // deadlock.
-                self.is_locked_by_save.store(true, Relaxed);
+                self.transaction.has_locked_job.store(true, Relaxed);
                 Ok(())
             }
             _ => Err(JobError::retry(format!(

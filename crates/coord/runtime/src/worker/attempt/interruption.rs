@@ -5,11 +5,15 @@
 use std::{
     future::pending,
     pin::pin,
-    sync::{PoisonError, atomic::Ordering::Relaxed},
+    sync::{
+        Mutex, OnceLock, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 use esker_db_api::{Instant, sleep};
 use futures_util::future::select;
+use tokio::sync::Notify;
 
 use super::Attempt;
 use crate::{JobError, Name, StepAction, StepCall};
@@ -24,7 +28,32 @@ pub(in crate::worker) enum Interruption {
     Abort(JobError),
 }
 
+/// The recorded reasons to end a handler.
+#[derive(Default)]
+pub(in crate::worker) struct InterruptionState {
+    timeout_at: Mutex<Option<Instant>>,
+    /// Set when the job is to sleep.
+    pub(in crate::worker) sleep_request: OnceLock<Box<StepCall>>,
+    /// An error that ends the run without reaching the handler.
+    abort_error: Mutex<Option<JobError>>,
+    /// Wakes `interrupted` after a change to one of the fields above.
+    changed: Notify,
+    pub(in crate::worker) has_timed_out: AtomicBool,
+}
+
 impl Attempt {
+    /// Asks the worker to end the handler at this time. This replaces an earlier timeout.
+    pub(super) fn set_timeout_at(&self, timeout_at: Option<Instant>) {
+        *self
+            .interruption
+            .timeout_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = timeout_at;
+        self.sequencer
+            .with_progress(|state| state.timeout_at = timeout_at);
+        self.interruption.changed.notify_one();
+    }
+
     /// Asks the worker to drop the handler, and to let the job sleep until one of `steps` has a result.
     /// `drops_other_work` is true if the handler still has work in progress outside of steps.
     pub(crate) fn fall_asleep(&self, mut steps: Vec<Name>, drops_other_work: bool) {
@@ -42,20 +71,25 @@ impl Attempt {
         let mut call = self.step_call(&last, StepAction::Sleep(self.handle.claim.clone()));
         call.also_awaited = steps;
 
-        self.sleep_request.get_or_init(|| Box::new(call));
-        self.interruption_changed.notify_one();
+        self.interruption.sleep_request.get_or_init(|| Box::new(call));
+        self.interruption.changed.notify_one();
     }
 
     /// Asks the worker to drop the handler, and to store this error.
     pub(crate) fn abort(&self, error: JobError) {
-        *self.abort_error.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
-        self.interruption_changed.notify_one();
+        *self
+            .interruption
+            .abort_error
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = Some(error);
+        self.interruption.changed.notify_one();
     }
 
     /// Resolves when the handler must end.
     pub(in crate::worker) async fn interrupted(&self) -> Interruption {
         loop {
             let abort_error = self
+                .interruption
                 .abort_error
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
@@ -63,14 +97,18 @@ impl Attempt {
             if let Some(error) = abort_error {
                 return Interruption::Abort(error);
             }
-            if let Some(call) = self.sleep_request.get() {
+            if let Some(call) = self.interruption.sleep_request.get() {
                 return Interruption::Sleep(call.clone());
             }
 
-            let at = *self.timeout_at.lock().unwrap_or_else(PoisonError::into_inner);
+            let at = *self
+                .interruption
+                .timeout_at
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
             let left = at.map(|at| at.saturating_duration_since(Instant::now()));
             if left.is_some_and(|left| left.is_zero()) {
-                self.has_timed_out.store(true, Relaxed);
+                self.interruption.has_timed_out.store(true, Relaxed);
                 return Interruption::Timeout;
             }
 
@@ -80,7 +118,7 @@ impl Attempt {
                     None => pending().await,
                 }
             };
-            select(pin!(self.interruption_changed.notified()), pin!(timeout)).await;
+            select(pin!(self.interruption.changed.notified()), pin!(timeout)).await;
         }
     }
 }

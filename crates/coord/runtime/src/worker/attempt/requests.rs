@@ -18,7 +18,7 @@ impl Attempt {
     /// Awaits a request that writes the job's row. If the handler's own open transaction may have locked that row, the
     /// request times out instead of deadlocking (CP-02).
     pub(crate) async fn unless_locked<T>(&self, call: impl Future<Output = Result<T>>) -> Result<T> {
-        if !self.is_locked_by_save.load(Relaxed) && !self.is_acked_in_transaction.load(Relaxed) {
+        if !self.transaction.has_locked_job.load(Relaxed) && !self.transaction.acks_job.load(Relaxed) {
             return call.await;
         }
 
@@ -102,8 +102,8 @@ impl Attempt {
     /// After the claim has ended, returns whether the cause may be an acknowledgement by the handler's transaction or
     /// by another program, rather than a cancellation or an expiry.
     pub(in crate::worker) async fn may_be_acknowledged(&self) -> Result<bool> {
-        if !self.stays_cancellable.load(Relaxed) {
-            return Ok(self.is_acked_in_transaction.load(Relaxed));
+        if !self.transaction.stays_cancellable.load(Relaxed) {
+            return Ok(self.transaction.acks_job.load(Relaxed));
         }
 
         let engine = &self.handle.engine;

@@ -42,7 +42,7 @@ impl Verdict {
     /// The verdict of a handler that has returned or panicked.
     pub(super) fn of(done: Result<Result<(), JobError>, Box<dyn Any + Send>>, job: &Attempt) -> Self {
         match done {
-            Ok(Ok(())) if job.is_acked_in_transaction.load(Relaxed) => Self::AckedInTransaction,
+            Ok(Ok(())) if job.transaction.acks_job.load(Relaxed) => Self::AckedInTransaction,
             Ok(Ok(())) => Self::Ack,
             Ok(Err(error)) => Self::NotDone(error, FailureCause::Error),
             Err(panic) => {
@@ -195,7 +195,7 @@ impl VerdictWriter<'_> {
         let give_back = |change, outcome| EndPlan {
             change,
             // The job's previous crash is stored again, so that its next run is isolated too.
-            crash: job.previous_crash.get().copied(),
+            crash: job.isolation.previous_crash.get().copied(),
             outcome,
         };
 
@@ -266,8 +266,8 @@ impl VerdictWriter<'_> {
     async fn spares_last_attempt(&self, attempt: i64) -> Result<bool> {
         let job = self.job;
         let is_last_retry = attempt > 1 && attempt >= job.options.max_attempts;
-        let has_shared_process =
-            job.previous_crash.get().is_none() && self.context.placement() != Placement::SingleJobProcesses;
+        let has_shared_process = job.isolation.previous_crash.get().is_none()
+            && self.context.placement() != Placement::SingleJobProcesses;
 
         // Only a dispatcher isolates jobs.
         let can_isolate = self.context.dispatched.is_some();

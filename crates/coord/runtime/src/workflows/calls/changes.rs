@@ -105,7 +105,7 @@ impl Attempt {
     pub(crate) async fn admit_completion(&self) -> Result<(), JobError> {
         if let Some(missed) = self.missed_step()
             && let Some(patch) = &missed.unknown_patch
-            && !self.is_acked_in_transaction.load(Relaxed)
+            && !self.transaction.acks_job.load(Relaxed)
         {
             Box::pin(self.replay_if_dropped(&missed)).await?;
             return Err(Box::pin(self.hand_over(patch)).await);

@@ -136,7 +136,7 @@ impl Attempt {
 
             // A new step locks the job until the handler's transaction ends. This flag makes the run's other writes
             // time out, rather than wait for that lock forever.
-            self.is_locked_by_save.fetch_or(is_new, Relaxed);
+            self.transaction.has_locked_job.fetch_or(is_new, Relaxed);
             if !is_new
                 && self
                     .find_step(&call, &name)

@@ -41,7 +41,7 @@ pub(super) fn has_crashed_alone(job: &Attempt, attempt: &str) -> bool {
 /// - If the job only has a process of its own, another job may still kill the whole worker. The run saves `OwnProcess`,
 ///   and only a crash that the worker has seen counts, for which it saves `Crashed`.
 pub(super) async fn begin_alone(job: &Attempt, attempt: &str) -> Result<(), JobError> {
-    let (opening_note, closing_note) = if job.previous_crash.get() == Some(&Crash::Process) {
+    let (opening_note, closing_note) = if job.isolation.previous_crash.get() == Some(&Crash::Process) {
         let run = count_notes(job, attempt, AttemptNote::OwnProcess) + 1;
         (AttemptNote::OwnProcess(run), AttemptNote::Crashed)
     } else {
