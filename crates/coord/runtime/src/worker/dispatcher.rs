@@ -1,7 +1,10 @@
 //! The dispatcher, which runs the jobs of any number of queues in shared slots (CQ-18).
 //!
 //! Three parts run concurrently: the claim loop (`claim_loop.rs`) claims jobs and sends them through a channel,
-//! `run_jobs` runs their handlers, and `background` does the maintenance. After the stop, nothing more is claimed.
+//! `run_jobs` runs their handlers, and `run_background` does the maintenance.
+//!
+//! After the stop, nothing more is claimed. The handlers are dropped after the grace period, and the store then has a
+//! limited time to record their outcomes.
 
 mod alarms;
 mod claim_loop;
@@ -108,9 +111,12 @@ struct Dispatcher {
     grace_expired: CancellationToken,
     maintenance: Maintenance,
     lost_claims: LostClaims,
+    /// The jobs that claims have marked as dead, until the observers have been told.
     deaths: Deaths,
     observers: Observers,
+    /// The worker's entry in the store's registry of workers.
     presence: Presence,
+    /// Decides when and where a claimed job starts.
     gate: StartGate,
 }
 
@@ -140,8 +146,8 @@ pub async fn dispatch(
             dispatcher.run_jobs(&handler, claimed, &mut tally),
             claim_loop::run(&dispatcher, execution.slots, sender).map(|ended| claim_loop_result = ended),
         );
-        // `background` finishes first only if `work` still hangs some time after the grace period.
-        if let Either::Left(_) = select(dispatcher.background(), pin!(work)).await {
+        // `run_background` finishes first only if `work` still hangs some time after the grace period.
+        if let Either::Left(_) = select(dispatcher.run_background(), pin!(work)).await {
             tracing::warn!(
                 "the database has not answered after the grace period; unfinished jobs run again when their claims expire"
             );
@@ -150,6 +156,23 @@ pub async fn dispatch(
 
     dispatcher.leave().await;
     claim_loop_result.map(|()| tally.into_report())
+}
+
+/// Checks the prefetches, and leaves out repeated queues. All queues share one record of the worker's probes.
+fn serve_each_once(queues: Vec<(Queue, usize)>) -> Result<Vec<Arc<ServedQueue>>> {
+    let probes = Arc::default();
+    let mut served: Vec<Arc<ServedQueue>> = Vec::new();
+    for (queue, prefetch) in queues {
+        check_prefetch(prefetch)?;
+        if served.iter().all(|other| other.name != queue.name) {
+            served.push(Arc::new(ServedQueue::new(
+                queue.name,
+                prefetch,
+                Arc::clone(&probes),
+            )));
+        }
+    }
+    Ok(served)
 }
 
 /// The jobs that a dispatcher has received.
@@ -185,19 +208,7 @@ impl Dispatcher {
         let engine = first.engine.clone();
         let isolates_suspects = first.isolates_suspects;
 
-        let probes = Arc::default();
-        let mut served: Vec<Arc<ServedQueue>> = Vec::new();
-        for (queue, prefetch) in queues {
-            check_prefetch(prefetch)?;
-            if served.iter().all(|other| other.name != queue.name) {
-                served.push(Arc::new(ServedQueue::new(
-                    queue.name,
-                    prefetch,
-                    Arc::clone(&probes),
-                )));
-            }
-        }
-
+        let served = serve_each_once(queues)?;
         let names: Vec<_> = served.iter().map(|queue| queue.name.clone()).collect();
         let worker = LocalName::new(&options.worker)?;
         Ok(Self {
@@ -224,8 +235,8 @@ impl Dispatcher {
 
     /// Does the maintenance, and ends the grace period. Resolves `LAST_CALLS_TIMEOUT` after that end, which is the
     /// time that the database has to store the last outcomes (CJ-39).
-    fn background(&self) -> BoxFuture<'_, ()> {
-        let stop = async {
+    fn run_background(&self) -> BoxFuture<'_, ()> {
+        let final_deadline = async {
             self.stopping.cancelled().await;
             self.log_stop();
             self.grace_expired
@@ -243,7 +254,7 @@ impl Dispatcher {
                 self.lost_claims.watch(),
                 self.watch_result_waits(),
             );
-            select(pin!(stop), pin!(endless)).await;
+            select(pin!(final_deadline), pin!(endless)).await;
         };
         // `FuturesUnordered` polls `all` only after a wake of its own, and not whenever a job wakes the task.
         FuturesUnordered::from_iter([all]).collect().boxed()
@@ -338,7 +349,8 @@ impl Dispatcher {
         });
 
         drop(job.last_attempt_permit);
-        self.maintenance.count(queue, outcome, has_failed_step, waited_s);
+        self.maintenance
+            .count_run(queue, outcome, has_failed_step, waited_s);
         outcome
     }
 }

@@ -1,11 +1,12 @@
 //! The loop that claims jobs for all queues of a dispatcher (CQ-18).
 //!
 //! Each round waits for a free slot or an [`Alarm`], and *polls* the queues whose [`Readiness`] is unknown: it reads
-//! whether they have ready jobs. The [`ClaimPlanner`] then divides the free slots among the most urgent *candidates*,
-//! which are the queues that may have jobs. One call to the engine, the *exchange*, acknowledges the finished jobs and
-//! claims their replacements in the same commit (`claim_loop/exchange.rs`).
+//! whether they have ready jobs (`claim_loop/polls.rs`). The [`ClaimPlanner`] then divides the free slots among the most
+//! urgent *candidates*, which are the queues that may have jobs. Each share is a *quota*. One call to the engine, the
+//! *exchange*, acknowledges the finished jobs and claims their replacements in the same commit (`claim_loop/exchange.rs`).
 //!
-//! [`Standby`] keeps all workers from reacting to each wake. `claim_loop/suspects.rs` lets a suspect run alone.
+//! [`Standby`] keeps all workers from reacting to each wake, by *deferring* some. The other workers may rely on this one,
+//! so it *hands over* each queue from which it cannot claim. `claim_loop/suspects.rs` lets a suspect run alone.
 //!
 //! # Invariants
 //!
@@ -17,13 +18,13 @@
 //! - When the loop ends for any reason, the dispatcher stops.
 
 mod exchange;
+mod polls;
 mod suspects;
 
 use std::{
     future::poll_fn,
-    mem::{replace, take},
+    mem::take,
     task::{Context, Poll},
-    time::Duration,
 };
 
 use esker_db_api::{Backoff, Instant};
@@ -38,12 +39,9 @@ use super::{
     maintenance,
     slots::Slots,
     standby::{Deferral, Standby},
-    unused_places::{UNUSED_PLACE_TIMEOUT, UnusedPlaces},
+    unused_places::UnusedPlaces,
 };
-use crate::{Admission, BoxFuture, Error, NextTime, QueuePoll, Result, channels};
-
-/// If the next job is further away than this, the worker checks whether the clock was set back.
-const LONG_WAIT: Duration = Duration::from_mins(1);
+use crate::{Admission, BoxFuture, Error, Result, channels};
 
 /// Claims jobs and sends them to `jobs`, until the dispatcher stops or an error is not transient.
 pub(super) fn run(
@@ -80,8 +78,8 @@ pub(super) fn run(
 
         while !stopping.is_cancelled() {
             match claims.run_round().await {
-                Ok(true) => backoff.reset(),
-                Ok(false) => {}
+                Ok(Round::UsedDatabase) => backoff.reset(),
+                Ok(Round::NothingToClaim) => {}
                 Err(error) => {
                     claims.standby.hand_over_all();
                     claims
@@ -151,7 +149,7 @@ async fn let_handlers_start() {
 #[derive(Clone, Default)]
 struct QueueHistory {
     /// If the last claim got no job, the lowest priority that it would have accepted.
-    empty_claim: Option<i64>,
+    empty_claim_min_priority: Option<i64>,
     /// The pause before the next try. It grows while polls see ready jobs that claims do not get, for example because
     /// other transactions have locked them.
     contention: Backoff,
@@ -163,6 +161,13 @@ struct QueueHistory {
     unused_places: UnusedPlaces,
 }
 
+/// What a round without an error shows about the database.
+enum Round {
+    /// A candidate had a free slot, so the database was asked, and works.
+    UsedDatabase,
+    NothingToClaim,
+}
+
 /// The state that the loop keeps between its rounds.
 struct ClaimLoop<'d> {
     dispatcher: &'d Dispatcher,
@@ -172,6 +177,7 @@ struct ClaimLoop<'d> {
     standby: Standby,
     planner: ClaimPlanner,
     histories: Vec<QueueHistory>,
+    /// Decides how many jobs to claim ahead.
     lookahead: Lookahead,
     /// True if the latest claim has got jobs, which may not have reached their handlers yet.
     has_new_jobs: bool,
@@ -182,9 +188,8 @@ struct ClaimLoop<'d> {
 }
 
 impl ClaimLoop<'_> {
-    /// Waits until there may be something to claim, and claims it. Returns `true` if a candidate had a free slot, so
-    /// that the round has used the database, and the back-off after errors can be reset.
-    async fn run_round(&mut self) -> Result<bool> {
+    /// Waits until there may be something to claim, and claims it.
+    async fn run_round(&mut self) -> Result<Round> {
         let stopping = &self.dispatcher.stopping;
         stopping
             .run_until_cancelled(poll_fn(|cx| self.receive(cx)))
@@ -216,7 +221,7 @@ impl ClaimLoop<'_> {
                 // No queue has a backlog, so the next claim starts with equal quotas again.
                 self.planner.reset_batch_size();
             }
-        } else if self.recheck_urgent_queues() {
+        } else if self.mark_urgent_queues_for_poll() {
             // Only acknowledge. The next round polls again and claims.
             self.exchange(&[], Admission::All, None).await?;
         } else if let Some(suspect) = self.claim(&quotas).await? {
@@ -231,7 +236,11 @@ impl ClaimLoop<'_> {
             }
         }
         self.lookahead.finish(&mut self.slots).await;
-        Ok(has_free_slots)
+        Ok(if has_free_slots {
+            Round::UsedDatabase
+        } else {
+            Round::NothingToClaim
+        })
     }
 
     /// Marks a queue for a poll if one of its finished jobs has a higher priority than all candidates. Returns `true`
@@ -239,7 +248,7 @@ impl ClaimLoop<'_> {
     ///
     /// An equally urgent job may be blocked by the finished one, because both have the same serial key or share a
     /// concurrency limit. So the acknowledgement must come before the next poll and claim.
-    fn recheck_urgent_queues(&mut self) -> bool {
+    fn mark_urgent_queues_for_poll(&mut self) -> bool {
         let highest = self.planner.candidates().map(|(_, priority)| priority).max();
         let mut has_any = false;
         for (queue, _) in self
@@ -247,7 +256,7 @@ impl ClaimLoop<'_> {
             .finished()
             .filter(|(_, priority)| Some(*priority) > highest)
         {
-            self.planner.queues[queue] = Readiness::Drained;
+            self.planner.queues[queue] = Readiness::NeedsPoll;
             has_any = true;
         }
         has_any
@@ -258,22 +267,7 @@ impl ClaimLoop<'_> {
         // Any message from the slots ends the wait, because a slot may have become free.
         self.is_waiting_for_alarm_or_slot &= !self.slots.receive(cx);
 
-        let mut woken = Vec::new();
-        while let Poll::Ready(alarm) = self.alarms.poll_next(cx) {
-            match alarm? {
-                Alarm::Wake(queue) => woken.push(queue),
-                Alarm::Timer(queue) => self.wake(queue, Readiness::Woken),
-                Alarm::Safety => {
-                    self.is_waiting_for_alarm_or_slot = false;
-                    for (readiness, history) in self.planner.queues.iter_mut().zip(&mut self.histories) {
-                        if *readiness == Readiness::Idle {
-                            *readiness = Readiness::Drained;
-                            history.lacks_wake = true;
-                        }
-                    }
-                }
-            }
-        }
+        let woken = self.receive_alarms(cx)?;
 
         // An announcement of another worker cancels deferred wakes. The announcements are read before the new wakes are
         // noted, so that they cancel only earlier wakes.
@@ -281,10 +275,42 @@ impl ClaimLoop<'_> {
         self.standby.receive(cx);
         for queue in woken {
             if self.standby.note_wake(queue, running) {
-                self.wake(queue, Readiness::Woken);
+                self.reconsider(queue, Readiness::Woken);
             }
         }
 
+        self.end_due_deferrals(cx, running);
+
+        if self.is_waiting_for_alarm_or_slot {
+            Poll::Pending
+        } else {
+            Poll::Ready(Ok(()))
+        }
+    }
+
+    /// Acts on the timers that have fired. Returns the queues that got a wake, which `standby` may still defer.
+    fn receive_alarms(&mut self, cx: &mut Context<'_>) -> Result<Vec<usize>> {
+        let mut woken = Vec::new();
+        while let Poll::Ready(alarm) = self.alarms.poll_next(cx) {
+            match alarm? {
+                Alarm::Wake(queue) => woken.push(queue),
+                Alarm::Timer(queue) => self.reconsider(queue, Readiness::Woken),
+                Alarm::Safety => {
+                    self.is_waiting_for_alarm_or_slot = false;
+                    for (readiness, history) in self.planner.queues.iter_mut().zip(&mut self.histories) {
+                        if *readiness == Readiness::Idle {
+                            *readiness = Readiness::NeedsPoll;
+                            history.lacks_wake = true;
+                        }
+                    }
+                }
+            }
+        }
+        Ok(woken)
+    }
+
+    /// Acts on the deferred wakes whose wait is over. `running` is the number of running jobs.
+    fn end_due_deferrals(&mut self, cx: &mut Context<'_>, running: usize) {
         // A busy worker stops yielding if it is about to claim anyway, because the deferred queue may have a more
         // urgent job (CQ-19). It also stops if a job has finished, because that acknowledgement can share the claim's
         // commit.
@@ -294,110 +320,29 @@ impl ClaimLoop<'_> {
             .standby
             .take_due(cx, Deferral::Yield, running, stops_yielding)
         {
-            self.wake(queue, Readiness::Woken);
+            self.reconsider(queue, Readiness::Woken);
         }
 
-        // After standing by, another worker has probably taken the job, so `Drained` polls before it claims.
+        // After standing by, another worker has probably taken the job, so `NeedsPoll` polls before it claims.
         let has_other_work = self.planner.candidates().next().is_some();
         for queue in self
             .standby
             .take_due(cx, Deferral::Standby, running, has_other_work)
         {
-            self.wake(queue, Readiness::Drained);
-        }
-
-        if self.is_waiting_for_alarm_or_slot {
-            Poll::Pending
-        } else {
-            Poll::Ready(Ok(()))
+            self.reconsider(queue, Readiness::NeedsPoll);
         }
     }
 
     /// Makes the next round look at a queue.
-    fn wake(&mut self, queue: usize, readiness: Readiness) {
+    fn reconsider(&mut self, queue: usize, readiness: Readiness) {
         self.is_waiting_for_alarm_or_slot = false;
         self.planner.queues[queue] = readiness;
         self.histories[queue].lacks_wake = false;
-        self.histories[queue].empty_claim = None;
+        self.histories[queue].empty_claim_min_priority = None;
     }
 
     /// The number of jobs that may be claimed from a queue.
     fn free_slots(&self, queue: usize) -> usize {
         self.slots.free_slots(self.dispatcher.queues[queue].prefetch())
-    }
-
-    /// Polls the queues that the planner is unsure about, and updates their readiness.
-    async fn poll_queues(&mut self) -> Result<()> {
-        let queues = self.planner.to_poll();
-        if !queues.is_empty() {
-            let names = queues
-                .iter()
-                .map(|queue| self.dispatcher.queues[*queue].name.clone())
-                .collect();
-
-            let asked = Instant::now();
-            let polls = self.dispatcher.engine.poll_queues(names).await?;
-            self.standby.round_trip = asked.elapsed();
-
-            for (queue, poll) in queues.iter().zip(&polls) {
-                self.planner.queues[*queue] = self.note_poll(*queue, *poll);
-            }
-            for (queue, poll) in queues.into_iter().zip(polls) {
-                if let QueuePoll::BehindTenant(_) = poll {
-                    self.take_unused_places(queue).await?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Makes a queue a candidate if it gets places that other queues have left unused.
-    async fn take_unused_places(&mut self, queue: usize) -> Result<()> {
-        let Dispatcher { engine, queues, .. } = self.dispatcher;
-        let most = self.free_slots(queue);
-        let places = &mut self.histories[queue].unused_places;
-        if places.take(&**engine, &queues[queue].name, most).await? {
-            self.wake(queue, Readiness::Woken);
-        }
-        Ok(())
-    }
-
-    /// Sets the timer of a polled queue, and returns its readiness.
-    fn note_poll(&mut self, queue: usize, poll: QueuePoll) -> Readiness {
-        let history = &mut self.histories[queue];
-        let empty_claim = history.empty_claim.take();
-        match poll {
-            // The last claim accepted any priority and got nothing, so other transactions have locked the ready jobs.
-            QueuePoll::Ready { .. } if empty_claim == Some(i64::MIN) => {
-                self.alarms.set_after(queue, history.contention.pause());
-                Readiness::Idle
-            }
-            QueuePoll::Ready { priority, now } => {
-                // Set the timer to the next second. A more urgent job may become due then, which causes no wake.
-                self.alarms
-                    .set_at(queue, Some(NextTime::new(now.saturating_add(1), now)));
-                // If the last claim should have got this job and did not, the job is locked. The jobs behind it may
-                // have any priority, so the queue gets the lowest rank.
-                let is_locked = empty_claim.is_some_and(|wanted| priority >= wanted);
-                Readiness::Ready(if is_locked { i64::MIN } else { priority })
-            }
-            QueuePoll::Idle(time) | QueuePoll::BehindTenant(time) => {
-                history.contention.reset();
-                // A long wait may result from a clock that was set back. Check that once for each due time.
-                let distant = time.filter(|time| time.wait > LONG_WAIT).map(|time| time.at);
-                if distant.is_some() && replace(&mut history.clock_checked_for, distant) != distant {
-                    self.dispatcher
-                        .maintenance
-                        .check_clock(self.dispatcher.queues[queue].name.clone());
-                }
-
-                match poll {
-                    QueuePoll::BehindTenant(_) => self.alarms.set_within(queue, time, UNUSED_PLACE_TIMEOUT),
-                    _ => self.alarms.set_at(queue, time),
-                }
-                self.standby.note_idle(queue, time, self.slots.running());
-                Readiness::Idle
-            }
-        }
     }
 }

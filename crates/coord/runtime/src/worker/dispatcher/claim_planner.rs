@@ -13,7 +13,7 @@ pub(super) enum Readiness {
     Woken,
     /// The queue probably has no job, and needs a poll to be sure. For example, its last claim got fewer jobs than it
     /// asked for.
-    Drained,
+    NeedsPoll,
     /// The queue has ready jobs, with at most this priority.
     Ready(i64),
     /// The queue has no ready job.
@@ -73,7 +73,7 @@ impl ClaimPlanner {
             .filter_map(|&queue| match self.queues[queue] {
                 Readiness::Idle => None,
                 Readiness::Ready(priority) => Some((queue, priority)),
-                Readiness::Woken | Readiness::Drained => Some((queue, i64::MAX)),
+                Readiness::Woken | Readiness::NeedsPoll => Some((queue, i64::MAX)),
             })
     }
 
@@ -83,7 +83,7 @@ impl ClaimPlanner {
         let has_rivals = self.candidates().nth(1).is_some();
         let needs_poll = |queue: &usize| match self.queues[*queue] {
             Readiness::Woken => has_rivals,
-            known => known == Readiness::Drained,
+            known => known == Readiness::NeedsPoll,
         };
         (0..self.queues.len()).filter(needs_poll).collect()
     }
@@ -224,10 +224,10 @@ mod tests {
 
     #[test]
     fn cq_20_only_a_woken_queue_without_rivals_needs_no_poll() {
-        use Readiness::{Drained, Idle, Ready, Woken};
+        use Readiness::{Idle, NeedsPoll, Ready, Woken};
         for (queues, expected) in [
             ([Idle, Woken], &[][..]),
-            ([Idle, Drained], &[1]),
+            ([Idle, NeedsPoll], &[1]),
             ([Ready(0), Woken], &[1]),
             ([Woken, Woken], &[0, 1]),
         ] {

@@ -1,28 +1,30 @@
 //! The background work of a dispatcher (CQ-17).
 //!
-//! - It keeps its copy of the queues' settings current, and tells running jobs when they may have been cancelled.
+//! - It follows the queues' settings and cancellations (`maintenance/settings.rs`).
 //! - It *prunes*: it deletes done jobs, dead jobs and journal entries that are past their queue's *retention*.
 //! - It shortens the claims that seem to have begun in the future, because the clock was set back (CX-14).
 //! - It stores each queue's *activity*: the counts and waiting times that the dashboard's charts show.
+
+mod settings;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::pending,
     mem::take,
     pin::pin,
-    sync::{Mutex, MutexGuard, PoisonError, atomic::Ordering::SeqCst},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use esker_db_api::{Backoff, sleep};
-use futures_util::{
-    StreamExt as _,
-    future::{join, join5, select},
-};
+use esker_db_api::sleep;
+use futures_util::future::{join, join5, select};
 use tokio::sync::Notify;
 
-use super::{Dispatcher, alarms};
-use crate::{Activity, Engine, Name, NextTime, Result, channels, worker::report::RunOutcome};
+use self::settings::{follow_settings, watch_cancellations};
+use super::Dispatcher;
+use crate::{Activity, Engine, Name, NextTime, Result, worker::report::RunOutcome};
+
+pub(super) use self::settings::read_settings;
 
 /// The most queues whose retention one call of an engine applies.
 const QUEUES_PER_PRUNING: usize = 25;
@@ -31,9 +33,6 @@ const QUEUES_PER_PRUNING: usize = 25;
 const KEY_SWEEP_INTERVAL: Duration = Duration::from_mins(5);
 
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
-
-/// How often the settings are read without a wake, in case one was lost.
-const SETTINGS_INTERVAL: Duration = Duration::from_mins(5);
 
 /// The time for which activity is collected before it is stored.
 const ACTIVITY_INTERVAL: Duration = Duration::from_secs(10);
@@ -56,11 +55,12 @@ pub(super) struct Maintenance {
 
 impl Maintenance {
     /// Adds one run of a job to its queue's activity. `waited_s` is the time for which the job was ready before its claim.
-    pub(super) fn count(&self, queue: Name, outcome: RunOutcome, has_failed_step: bool, waited_s: i64) {
-        // A job sleeps through the back-off of a step (CI-33).
+    pub(super) fn count_run(&self, queue: Name, outcome: RunOutcome, has_failed_step: bool, waited_s: i64) {
+        // A step's failure counts too, although its job only sleeps through the back-off (CI-33).
         let has_failed = matches!(outcome, RunOutcome::Retried { .. } | RunOutcome::Failed { .. })
             || has_failed_step && outcome == RunOutcome::Postponed;
-        let added = Activity::new((outcome == RunOutcome::Acked).into(), has_failed.into(), waited_s);
+        let is_done = outcome == RunOutcome::Acked;
+        let added = Activity::new(is_done.into(), has_failed.into(), waited_s);
         if added != Activity::default() {
             lock(&self.activity).entry(queue).or_default().add(added);
             self.has_activity.notify_one();
@@ -73,7 +73,7 @@ impl Maintenance {
     }
 
     /// Asks for a check whether the queue's long wait is only due to a clock that was set back (CX-14).
-    pub(super) fn check_clock(&self, queue: Name) {
+    pub(super) fn request_clock_check(&self, queue: Name) {
         lock(&self.to_check_clock).insert(queue);
         self.has_clocks_to_check.notify_one();
     }
@@ -110,93 +110,6 @@ pub(super) async fn run(dispatcher: &Dispatcher) {
 /// Stores the last activity of a worker that stops.
 pub(super) async fn finish(dispatcher: &Dispatcher) {
     select(pin!(store_activity(dispatcher)), pin!(sleep(LAST_WRITE_TIMEOUT))).await;
-}
-
-/// Reads the settings of all queues at once.
-pub(super) async fn read_settings(
-    Dispatcher {
-        engine,
-        queues,
-        maintenance,
-        ..
-    }: &Dispatcher,
-) -> Result<()> {
-    let changes: Vec<u64> = queues
-        .iter()
-        .map(|queue| queue.unread_changes.load(SeqCst))
-        .collect();
-    let controls = engine.controls().await?;
-
-    for (queue, changes) in queues.iter().zip(changes) {
-        let read = controls.of_queue(queue.name.as_str());
-        let prefetch = queue.prefetch();
-        let has_changed = queue.set_settings(read);
-        if has_changed {
-            maintenance.request_pruning([queue.name.clone()]);
-        }
-
-        // Mark the settings as current, unless another wake has arrived during the read.
-        let _changed_again = queue.unread_changes.compare_exchange(changes, 0, SeqCst, SeqCst);
-        // The new settings allow claiming more jobs in advance, so wake this worker's claim loop.
-        if queue.prefetch() > prefetch {
-            engine.wake_here(&channels::queue(&queue.name));
-        }
-    }
-    Ok(())
-}
-
-/// Listens to each queue's channel `taken`, which wakes when a running job is taken from its worker, as by a
-/// cancellation. It passes the wake on to the queue's running jobs, which then check their claims (CJ-14).
-///
-/// A change of the queue's settings wakes the same channel, so each wake also marks the settings as stale.
-async fn watch_cancellations(
-    Dispatcher {
-        engine,
-        queues,
-        maintenance,
-        stopping,
-        ..
-    }: &Dispatcher,
-) {
-    let mut backoff = Backoff::default();
-    let mut wakes = loop {
-        let channels = queues.iter().map(|queue| channels::taken(&queue.name)).collect();
-        match stopping
-            .run_until_cancelled(alarms::listen(&**engine, channels))
-            .await
-        {
-            Some(Ok(wakes)) => break wakes,
-            Some(Err(error)) if error.is_transient() => backoff.wait().await,
-            _ => return,
-        }
-    };
-
-    let mark_stale = |queue: usize| {
-        queues[queue].unread_changes.fetch_add(1, SeqCst);
-        queues[queue].maybe_cancelled.notify();
-        maintenance.settings_are_stale.notify_one();
-    };
-
-    // A job may have been cancelled before the listeners were ready.
-    (0..queues.len()).for_each(mark_stale);
-    while let Some(queue) = wakes.next().await {
-        mark_stale(queue);
-    }
-}
-
-/// Reads the settings again whenever they are marked as stale, and periodically.
-async fn follow_settings(dispatcher: &Dispatcher) {
-    let mut pause = RETRY_PAUSE;
-    loop {
-        select(
-            pin!(dispatcher.maintenance.settings_are_stale.notified()),
-            pin!(sleep(pause)),
-        )
-        .await;
-        pause = read_settings(dispatcher)
-            .await
-            .map_or(RETRY_PAUSE, |()| SETTINGS_INTERVAL);
-    }
 }
 
 /// Prunes the queues that have a retention periodically, and any queue on request. A change of settings is such a
@@ -249,7 +162,7 @@ async fn prune_queues(engine: &dyn Engine, mut due: Vec<Name>) -> Result<Option<
     Ok(next)
 }
 
-/// In the queues that `check_clock` has named, shortens each claim that began in the future, so that it lasts only its
+/// In the queues that `request_clock_check` has named, shortens each claim that began in the future, so that it lasts only its
 /// own length from now (CX-14).
 async fn shorten_future_claims(
     Dispatcher {

@@ -202,8 +202,8 @@ impl ClaimLoop<'_> {
                 self.last_attempts_wait_until
                     .get_or_insert_with(|| Instant::now() + last_attempt.longest_wait());
             } else if reply.jobs.len() < quota.count && reply.risky.is_none() {
-                *readiness = Readiness::Drained;
-                history.empty_claim = reply.jobs.is_empty().then_some(quota.min_priority);
+                *readiness = Readiness::NeedsPoll;
+                history.empty_claim_min_priority = reply.jobs.is_empty().then_some(quota.min_priority);
             }
         }
     }
