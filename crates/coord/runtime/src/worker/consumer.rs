@@ -6,7 +6,7 @@
 //!
 //! - Each batch begins at the stored offset. A replica keeps no position of its own.
 //! - A batch's save fails unless the stored offset is still that one (CS-12), and the stored version is the
-//!   replica's (CS-28).
+//!   replica's (CS-28). A replica with another version is *shut out*, and waits without the lock.
 
 pub(crate) mod options;
 mod progress;
@@ -90,7 +90,8 @@ impl Consumer {
         let mut is_registered = false;
         loop {
             let locking = async {
-                // Only a start takes over, so that an operator can lower the version under a running replica.
+                // Registering raises the stored version. It happens only once, so that an operator can lower the version
+                // under a running replica.
                 if !is_registered {
                     self.register().await?;
                     is_registered = true;
@@ -108,7 +109,7 @@ impl Consumer {
             };
 
             backoff.reset();
-            progress.has_started = false;
+            progress.note_new_lock();
             self.lead(lock, &mut progress, handler, until).await?;
         }
     }
@@ -122,15 +123,9 @@ impl Consumer {
         while !ready.is_stuck
             && let Some(batch) = progress.next_batch().await?
         {
-            let after_batch = progress.handle(batch, handler).await?;
+            let after_batch = progress.run_batch(batch, handler).await?;
             ready.batches += 1;
-            ready.is_stuck = matches!(
-                after_batch,
-                AfterBatch::BackOff {
-                    is_narrowing: false,
-                    ..
-                }
-            );
+            ready.is_stuck = after_batch.repeats_batch();
         }
         Ok(ready)
     }
@@ -140,8 +135,10 @@ impl Consumer {
     async fn register(&self) -> Result<()> {
         let mut progress = ConsumerProgress::new(self);
         progress.load().await?;
-        let (stream, consumer, version) = (self.stream.name(), self.name.as_str(), self.options.version);
-        if progress.access.version >= version {
+        let stream = self.stream.name();
+        let consumer = self.name.as_str();
+        let version = self.options.version;
+        if progress.stored_version() >= version {
             return Ok(());
         }
 
@@ -177,17 +174,17 @@ impl Consumer {
             stream = self.stream.name(),
             consumer = self.name.as_str(),
             version = self.options.version,
-            stored_version = progress.access.version,
+            stored_version = progress.stored_version(),
             "this worker is shut out, because the consumer has another version; after a rollback, run `esker stream set-version`"
         );
-        let mut waiting = WorkWaiter::new(self.stream.engine.clone(), self.stream.listen().await?);
+        let mut waiter = WorkWaiter::new(self.stream.engine.clone(), self.stream.listen().await?);
         loop {
             progress.load().await?;
             if !progress.is_shut_out() {
                 return Ok(());
             }
             sleep(MOVE_CHECK_INTERVAL).await;
-            wait_for_wake(&mut waiting).await?;
+            wait_for_wake(&mut waiter).await?;
         }
     }
 
@@ -227,7 +224,7 @@ impl Consumer {
                 );
                 Ok(())
             }
-            followed = pin!(self.follow(progress, handler, &until.stop).fuse()) => followed,
+            handled = pin!(self.handle_batches_with_retries(progress, handler, &until.stop).fuse()) => handled,
             () = pin!(grace_is_over.fuse()) => Ok(()),
         };
 
@@ -235,8 +232,8 @@ impl Consumer {
         result
     }
 
-    /// Handles batches until the stop. It retries after a failure of the database.
-    async fn follow(
+    /// Repeats `handle_batches` after each transient failure of the database.
+    async fn handle_batches_with_retries(
         &self,
         progress: &mut ConsumerProgress<'_>,
         handler: &impl BatchHandler,
@@ -244,10 +241,7 @@ impl Consumer {
     ) -> Result<()> {
         let mut backoff = Backoff::default();
         loop {
-            let Err(error) = self
-                .follow_until_error(progress, &mut backoff, handler, stop)
-                .await
-            else {
+            let Err(error) = self.handle_batches(progress, &mut backoff, handler, stop).await else {
                 return Ok(());
             };
             self.warn_if_transient(error)?;
@@ -255,9 +249,9 @@ impl Consumer {
         }
     }
 
-    /// Handles batches until the stop or the first error. It resets the caller's `backoff` after each batch. The stop
-    /// interrupts the waits between batches, but not a running handler.
-    async fn follow_until_error(
+    /// Handles batches until the first error, or until this replica should give up the lock. It resets the caller's
+    /// `backoff` after each batch. The stop interrupts the waits between batches, but not a running handler.
+    async fn handle_batches(
         &self,
         progress: &mut ConsumerProgress<'_>,
         backoff: &mut Backoff,
@@ -272,22 +266,19 @@ impl Consumer {
         let Some(wakes) = stop.run_until_cancelled(resuming).await else {
             return Ok(());
         };
-        let mut waiting = WorkWaiter::new(self.stream.engine.clone(), wakes?);
+        let mut waiter = WorkWaiter::new(self.stream.engine.clone(), wakes?);
 
         let mut after_batch = AfterBatch::Continue;
         loop {
-            let next = wait_for_batch(progress, after_batch, &mut waiting);
-            let Some(batch) = stop.run_until_cancelled(next).await else {
-                return Ok(());
-            };
-
-            let Some(batch) = batch? else {
+            let next = wait_for_batch(progress, after_batch, &mut waiter);
+            let Some(batch) = stop.run_until_cancelled(next).await.transpose()?.flatten() else {
+                // The worker stops, or this replica is shut out.
                 return Ok(());
             };
             if matches!(after_batch, AfterBatch::BackOff { .. }) && progress.should_hand_over() {
                 return Ok(());
             }
-            after_batch = progress.handle(batch, handler).await?;
+            after_batch = progress.run_batch(batch, handler).await?;
             backoff.reset();
         }
     }
@@ -313,40 +304,41 @@ impl Consumer {
 async fn wait_for_batch(
     progress: &mut ConsumerProgress<'_>,
     after_batch: AfterBatch,
-    waiting: &mut WorkWaiter,
+    waiter: &mut WorkWaiter,
 ) -> Result<Option<EventBatch>> {
     if let AfterBatch::BackOff { delay, .. } = after_batch {
         select_biased! {
             () = pin!(sleep(delay).fuse()) => {}
-            moved = pin!(wait_for_move(progress, waiting).fuse()) => moved?,
+            moved = pin!(wait_for_move(progress, waiter).fuse()) => moved?,
         }
     }
 
     loop {
         if let Some(batch) = progress.next_batch().await? {
-            waiting.note_work_found();
+            waiter.note_work_found();
             return Ok(Some(batch));
         }
         if progress.is_shut_out() {
             return Ok(None);
         }
-        wait_for_wake(waiting).await?;
+        wait_for_wake(waiter).await?;
     }
 }
 
 /// Resolves once the consumer has moved, or has another version.
-async fn wait_for_move(progress: &mut ConsumerProgress<'_>, waiting: &mut WorkWaiter) -> Result<()> {
+async fn wait_for_move(progress: &mut ConsumerProgress<'_>, waiter: &mut WorkWaiter) -> Result<()> {
     loop {
-        wait_for_wake(waiting).await?;
-        if progress.load().await? {
+        wait_for_wake(waiter).await?;
+        let has_moved = progress.load().await?;
+        if has_moved {
             return Ok(());
         }
         sleep(MOVE_CHECK_INTERVAL).await;
     }
 }
 
-async fn wait_for_wake(waiting: &mut WorkWaiter) -> Result<()> {
-    match waiting.wait(None).await {
+async fn wait_for_wake(waiter: &mut WorkWaiter) -> Result<()> {
+    match waiter.wait(None).await {
         Woken::ReadAgain => Ok(()),
         Woken::Closed => Err(Error::Closed),
     }

@@ -42,27 +42,40 @@ pub(super) enum AfterBatch {
     },
 }
 
-/// Decides which replicas may run the consumer. It is as it was last read.
-pub(super) struct ReplicaAccess {
-    pub(super) version: i64,
+impl AfterBatch {
+    /// Returns `true` if the handler gets the same events again.
+    pub(super) fn repeats_batch(self) -> bool {
+        matches!(
+            self,
+            Self::BackOff {
+                is_narrowing: false,
+                ..
+            }
+        )
+    }
+}
+
+/// The consumer's state in the store, as it was last read.
+struct LastRead {
+    offset: i64,
+    version: i64,
     is_paused: bool,
+    /// True if the store had a failure of this consumer, at any offset.
+    has_failure: bool,
 }
 
 /// One replica's view of its consumer's progress.
 pub(super) struct ConsumerProgress<'a> {
     consumer: &'a Consumer,
-    /// The stored offset, as it was last read.
-    offset: i64,
-    pub(super) access: ReplicaAccess,
-    /// True if `handle` has just read the offset, so that `next_batch` need not read it again.
+    stored: LastRead,
+    /// True if `run_batch` has just loaded `stored`, so that `next_batch` need not load it again.
     is_offset_fresh: bool,
-    /// True once this replica has read the offset under its present lock.
-    pub(super) has_started: bool,
-    /// The failed attempts at that offset.
+    /// True once this replica has loaded `stored` under its present lock.
+    has_loaded: bool,
+    /// The failed attempts at the stored offset.
     failures: i64,
+    /// Batches have a single event until the offset reaches this one.
     narrowed_up_to: i64,
-    /// True if the store had a failure of this consumer at the last `load`, at any offset.
-    has_stored_failure: bool,
     /// Describes the batch whose handler has not returned, so that `resume` can report it if the handler is dropped.
     running_batch: Option<ConsumerFailure>,
 }
@@ -71,23 +84,32 @@ impl<'a> ConsumerProgress<'a> {
     pub(super) fn new(consumer: &'a Consumer) -> Self {
         Self {
             consumer,
-            offset: 0,
-            access: ReplicaAccess {
+            stored: LastRead {
+                offset: 0,
                 version: consumer.options.version,
                 is_paused: false,
+                has_failure: false,
             },
             is_offset_fresh: false,
-            has_started: false,
+            has_loaded: false,
             failures: 0,
             narrowed_up_to: 0,
-            has_stored_failure: false,
             running_batch: None,
         }
     }
 
+    pub(super) fn stored_version(&self) -> i64 {
+        self.stored.version
+    }
+
+    /// Notes that this replica has got the lock, so that a consumer that is missing now is created like a new one.
+    pub(super) fn note_new_lock(&mut self) {
+        self.has_loaded = false;
+    }
+
     /// True if the consumer has another version than this replica (CS-28).
     pub(super) fn is_shut_out(&self) -> bool {
-        self.access.version != self.consumer.options.version
+        self.stored.version != self.consumer.options.version
     }
 
     /// Reads the consumer, and stores it first if it is missing.
@@ -103,16 +125,16 @@ impl<'a> ConsumerProgress<'a> {
                 return Ok(stored);
             }
 
-            let offset = if self.has_started {
+            let offset = if self.has_loaded {
                 // The stream was deleted under the running consumer, which must notice the events that it has missed.
-                self.offset.min(stream.newest_offset().await?)
+                self.stored.offset.min(stream.newest_offset().await?)
             } else if options.starts_at_newest {
                 stream.newest_offset().await?
             } else {
                 // Handlers take offset 0 to mean that they get the stream from its start, which is not true after a trim.
                 stream.start_offset().await?
             };
-            let version = self.access.version;
+            let version = self.stored.version;
             stream
                 .change_consumer(name.as_str(), ConsumerChange::Create { offset, version })
                 .await?;
@@ -122,21 +144,24 @@ impl<'a> ConsumerProgress<'a> {
     /// Reads the stored state, and returns whether the offset or the version has changed.
     pub(super) async fn load(&mut self) -> Result<bool> {
         let stored = self.read_or_create().await?;
-        self.has_started = true;
-        let has_moved = (stored.offset, stored.version) != (self.offset, self.access.version);
-        (self.access.version, self.access.is_paused) = (stored.version, stored.is_paused);
+        self.has_loaded = true;
+        let has_moved = (stored.offset, stored.version) != (self.stored.offset, self.stored.version);
         // A seek backwards ends the narrowing.
-        if stored.offset < self.offset {
+        if stored.offset < self.stored.offset {
             self.narrowed_up_to = 0;
         }
         if has_moved {
-            self.offset = stored.offset;
             self.failures = 0;
         }
+        self.stored = LastRead {
+            offset: stored.offset,
+            version: stored.version,
+            is_paused: stored.is_paused,
+            has_failure: stored.failure.is_some(),
+        };
 
         // A failure that is stored for the current offset continues the count of attempts and the narrowing, even if
         // another replica has stored it.
-        self.has_stored_failure = stored.failure.is_some();
         let current = stored
             .failure
             .filter(|failure| failure.saved_offset == stored.offset);
@@ -158,7 +183,7 @@ impl<'a> ConsumerProgress<'a> {
         if let Some(mut failure) = self.running_batch.take().filter(|_| !has_moved) {
             failure.attempt = self.failures + 1;
             LOCK_LOST.clone_into(&mut failure.error);
-            self.note_failure(failure, handler).await;
+            self.record_failure(failure, handler).await;
         }
         Ok(())
     }
@@ -171,12 +196,15 @@ impl<'a> ConsumerProgress<'a> {
                 return Ok(None);
             }
             let Consumer { stream, name, .. } = self.consumer;
-            if let Some(missed) = stream.count_missed(name, self.offset, events[0].offset).await? {
+            if let Some(missed) = stream
+                .count_missed(name, self.stored.offset, events[0].offset)
+                .await?
+            {
                 return Ok(Some(EventBatch {
                     stream: stream.clone(),
                     consumer: name.clone(),
-                    saved_offset: self.offset,
-                    version: self.access.version,
+                    saved_offset: self.stored.offset,
+                    version: self.stored.version,
                     missed,
                     attempt: self.failures + 1,
                     events,
@@ -190,20 +218,20 @@ impl<'a> ConsumerProgress<'a> {
         if !std::mem::take(&mut self.is_offset_fresh) {
             self.load().await?;
         }
-        if self.access.is_paused || self.is_shut_out() {
+        if self.stored.is_paused || self.is_shut_out() {
             return Ok(Vec::new());
         }
 
-        let limit = if self.offset < self.narrowed_up_to {
+        let limit = if self.stored.offset < self.narrowed_up_to {
             1
         } else {
             options.batch_size
         };
-        let after = ReadFrom::After(self.offset);
+        let after = ReadFrom::After(self.stored.offset);
         let events = stream.engine.read(stream.name.clone(), after, limit).await?;
 
         // Clear the stored failure if the consumer has moved past it, or if the failing event was trimmed.
-        if self.has_stored_failure && (self.failures == 0 || events.is_empty()) {
+        if self.stored.has_failure && (self.failures == 0 || events.is_empty()) {
             self.failures = 0;
             self.store_failure(None).await;
         }
@@ -219,8 +247,8 @@ impl<'a> ConsumerProgress<'a> {
             "events were deleted before the consumer had handled them: {} up to offset {last}; skip that offset to go on without them",
             batch.missed
         );
-        self.note_failure(failure, handler).await;
-        repeat_after(backoff(batch.attempt.min(LAST_DOUBLED_ATTEMPT), 1))
+        self.record_failure(failure, handler).await;
+        repeat_after(usual_delay_s(batch.attempt))
     }
 
     /// Returns `true` if another replica should try, because the fault may be this one's (CS-15).
@@ -229,7 +257,7 @@ impl<'a> ConsumerProgress<'a> {
     }
 
     /// Lets the handler work on a batch, and reports its failure.
-    pub(super) async fn handle(
+    pub(super) async fn run_batch(
         &mut self,
         batch: EventBatch,
         handler: &impl BatchHandler,
@@ -266,7 +294,7 @@ impl<'a> ConsumerProgress<'a> {
         let delay_s = match error.action {
             FailureAction::Retry(Some(delay_s)) => delay_s,
             FailureAction::Retry(None) | FailureAction::Crash | FailureAction::Fail => {
-                backoff(failure.attempt.min(LAST_DOUBLED_ATTEMPT), 1)
+                usual_delay_s(failure.attempt)
             }
             FailureAction::Snooze(delay_s) | FailureAction::Decline(delay_s) => {
                 return Ok(repeat_after(delay_s));
@@ -275,12 +303,12 @@ impl<'a> ConsumerProgress<'a> {
         };
 
         if has_moved {
-            self.note_failure_after_move(failure, handler);
+            self.report_failure_after_move(failure, handler);
             return Ok(AfterBatch::Continue);
         }
 
         let is_narrowing = failure.first_offset < failure.last_offset;
-        self.note_failure(failure, handler).await;
+        self.record_failure(failure, handler).await;
         Ok(AfterBatch::BackOff {
             delay: back_off_time(delay_s),
             is_narrowing,
@@ -288,7 +316,7 @@ impl<'a> ConsumerProgress<'a> {
     }
 
     /// Counts, stores and reports a failure, and narrows the consumer up to the end of the failed batch.
-    async fn note_failure(&mut self, failure: ConsumerFailure, handler: &impl BatchHandler) {
+    async fn record_failure(&mut self, failure: ConsumerFailure, handler: &impl BatchHandler) {
         self.failures = failure.attempt;
         self.narrowed_up_to = self.narrowed_up_to.max(failure.last_offset);
 
@@ -300,15 +328,15 @@ impl<'a> ConsumerProgress<'a> {
     ///
     /// If the offset is at the batch's end, the handler has saved the batch and failed afterwards, which is reported.
     /// Otherwise a seek or another replica has moved the offset and made the save fail, which is only logged.
-    fn note_failure_after_move(&self, failure: ConsumerFailure, handler: &impl BatchHandler) {
-        if self.offset == failure.last_offset {
+    fn report_failure_after_move(&self, failure: ConsumerFailure, handler: &impl BatchHandler) {
+        if self.stored.offset == failure.last_offset {
             return handler.report(failure);
         }
 
         tracing::info!(
             stream = failure.stream,
             consumer = failure.consumer,
-            offset = self.offset,
+            offset = self.stored.offset,
             "the consumer was moved during a batch, and continues from its new offset"
         );
     }
@@ -317,7 +345,7 @@ impl<'a> ConsumerProgress<'a> {
     async fn store_failure(&self, failure: Option<&ConsumerFailure>) {
         let Consumer { stream, name, .. } = self.consumer;
         let stored = failure.map(|failure| StoredFailure {
-            saved_offset: self.offset,
+            saved_offset: self.stored.offset,
             json: serde_json::to_string(failure).expect("numbers and text can be encoded"),
         });
 
@@ -333,6 +361,10 @@ impl<'a> ConsumerProgress<'a> {
             );
         }
     }
+}
+
+fn usual_delay_s(attempt: i64) -> i64 {
+    backoff(attempt.min(LAST_DOUBLED_ATTEMPT), 1)
 }
 
 /// A back-off lasts at least a second, so that no handler can keep the database busy.
