@@ -104,7 +104,7 @@ pub use worker::{
     untyped::work_ready_observed,
 };
 pub use workflows::{
-    calls::children::JoinOptions,
+    calls::joins::JoinOptions,
     held_locks::LockHold,
     retries::{StepAttempt, StepOutcome, StepPolicy},
     retry_warning::RetryWarning,

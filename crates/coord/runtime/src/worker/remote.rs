@@ -57,7 +57,7 @@ impl<'a> Remote<'a> {
     pub fn waker(&self, cx: &Context<'_>) -> Waker {
         self.attempt
             .sequencer
-            .task()
+            .task_waker()
             .unwrap_or_else(|| cx.waker().clone())
     }
 

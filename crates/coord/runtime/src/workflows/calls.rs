@@ -1,14 +1,18 @@
 //! Runs or replays one step, and has the helpers that all calls of a handler share (CP-*).
 //!
-//! Each [`Call`] registers with the sequencer, and looks its step up in the run's [cache](super::replay::Replay). It
-//! then waits for a permit, before it returns a saved value or starts new work.
+//! Each [`Call`] registers with the sequencer, reserves its step's name (`calls/names.rs`), and looks the step up in the
+//! run's [cache](super::replay::Replay). It then waits for a permit, before it returns a saved value or starts new work.
+//! `calls/requests.rs` has its requests to the store.
 //!
-//! A [`StepCall`] is something else: one request to the store about a step. A write carries the run's claim, and the
-//! store refuses it once the claim is lost.
+//! A step is stored with two *orders*, which are positions among the job's steps: `begin_order` for its beginning, and
+//! `answer_order` for the moment at which the handler got its value. A replay returns the values in that order.
 
 mod changes;
-pub(crate) mod children;
+mod children;
+pub(crate) mod joins;
+mod names;
 mod patches;
+mod requests;
 mod waits;
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,12 +20,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use serde::{Serialize, de::DeserializeOwned};
 
 use self::waits::StepDeadline;
-use super::{
-    reading::read_all,
-    replay::{rank::Rank, sequencer::Call},
-};
+use super::replay::{rank::Rank, sequencer::Call};
 use crate::{
-    Effects, Error, Name, Payload, Step, StepAction, StepCall, StepReply, encode,
+    Error, Name, Payload, Step, StepAction, StepReply, encode,
     worker::{attempt::Attempt, error::JobError},
 };
 
@@ -56,7 +57,7 @@ impl Attempt {
                         return Err(lost_claim());
                     }
 
-                    let value = encode(&call.work(Box::pin(work())).await?).map_err(permanent_error)?;
+                    let value = encode(&call.run_work(Box::pin(work())).await?).map_err(permanent_error)?;
                     self.save(&call, &name, value).await?
                 }
             };
@@ -164,7 +165,8 @@ impl Attempt {
         Some(step.begin_order.unwrap_or(0))
     }
 
-    /// Returns a step as this run knows it. The first call reads all steps.
+    /// Returns a step from the cache, and notes that the handler has reached it. All steps are read at the first call, and
+    /// again if this step may have been stored since.
     pub(super) async fn find_step(&self, call: &Call<'_>, name: &Name) -> Result<Option<Step>, JobError> {
         if !self.replay().is_loaded() {
             call.wait_for_permit(Rank::Load).await;
@@ -174,13 +176,7 @@ impl Attempt {
             let replay = self.replay();
             (replay.is_loaded(), replay.may_be_stale(name))
         };
-        if !is_loaded
-            || may_be_stale
-                && self
-                    .send_step_call(self.step_call(name, StepAction::Read))
-                    .await?
-                    != StepReply::Missing
-        {
+        if !is_loaded || may_be_stale && self.is_stored(name).await? {
             let steps = self.stored_steps().await?;
 
             if !is_loaded {
@@ -189,79 +185,14 @@ impl Attempt {
                 // This run has saved these steps in a transaction before its first read, so they count as reached.
                 let written = self.replay().unconfirmed_names();
                 for name in written {
-                    self.sequencer.reach(name.as_str());
+                    self.sequencer.note_reached(name.as_str());
                 }
             }
             self.replay().load(steps, name);
         }
 
-        self.sequencer.reach(name.as_str());
+        self.sequencer.note_reached(name.as_str());
         Ok(self.replay().get(name))
-    }
-
-    /// Reads a step's value from the store, bypassing the cache.
-    async fn read_value(&self, name: &Name) -> Result<Option<Payload>, JobError> {
-        Ok(
-            match self
-                .send_step_call(self.step_call(name, StepAction::Read))
-                .await?
-            {
-                StepReply::Value(value) => Some(value),
-                _ => None,
-            },
-        )
-    }
-
-    pub(super) async fn stored_steps(&self) -> Result<Vec<Step>, JobError> {
-        let read = || read_all(&*self.handle.engine, &self.queue, self.id);
-        self.retrying(read).await?.ok_or_else(lost_claim)
-    }
-
-    async fn stored_step(&self, name: &Name) -> Result<Option<Step>, JobError> {
-        let steps = self.stored_steps().await?;
-        Ok(steps.into_iter().find(|step| step.name == name.as_str()))
-    }
-
-    /// Sends a request to the store, with retries. Fails if the claim was lost.
-    pub(crate) async fn send_step_call(&self, call: StepCall) -> Result<StepReply, JobError> {
-        let reply = self.retrying(|| self.handle.engine.step(call.clone())).await?;
-        self.replay().has_lost_claim |= reply == StepReply::Refused;
-        unless_refused(reply)
-    }
-
-    /// Like [`send_step_call`](Self::send_step_call), for a change of a step. The cache distrusts that step until the
-    /// caller passes its new state to `Replay::remember`.
-    pub(super) async fn write_step(&self, call: StepCall) -> Result<StepReply, JobError> {
-        self.note_write(&call);
-        self.send_step_call(call).await
-    }
-
-    /// Saves or spawns inside the handler's transaction.
-    ///
-    /// This never reads the steps first, because that read could wait for the transaction. If they are not loaded, the
-    /// store chooses the step's order.
-    pub(super) async fn write_in(
-        &self,
-        effects: &mut Effects<'_>,
-        name: &Name,
-        action: StepAction,
-    ) -> Result<StepReply, JobError> {
-        let mut call = self.step_call(name, action);
-        call.order = {
-            let mut replay = self.replay();
-            replay.is_loaded().then(|| replay.next_order())
-        };
-
-        self.note_write(&call);
-        unless_refused(self.unless_locked(effects.engine().step(call)).await?)
-    }
-
-    /// Marks the step's cache entry as stale, and notes a save or a spawn as progress. Progress may reset the job's
-    /// count of attempts (CP-11).
-    fn note_write(&self, call: &StepCall) {
-        let mut replay = self.replay();
-        replay.mark_unconfirmed(&call.name);
-        replay.has_progressed |= matches!(call.action, StepAction::Save(..) | StepAction::Spawn(_));
     }
 
     /// Decodes the value of a step. If the job dies of the error, a signal can correct the value (CP-10).
@@ -286,25 +217,6 @@ impl Attempt {
             .then(|| self.decode(name, value))
             .transpose()
     }
-
-    /// Reserves a step's name for one call. Fails if another call of this run has the name.
-    pub(super) fn reserve(&self, name: &Name) -> Result<NameReservation<'_>, JobError> {
-        self.replay().reserve(name)?;
-        Ok(NameReservation {
-            attempt: self,
-            name: Some(name.clone()),
-        })
-    }
-
-    /// Reserves the first of the names `name`, `name#2`, … that is free, and returns it.
-    pub(super) fn reserve_next(&self, name: &str) -> (Name, NameReservation<'_>) {
-        let name = self.replay().reserve_next(name);
-        let reserved = NameReservation {
-            attempt: self,
-            name: Some(name.clone()),
-        };
-        (name, reserved)
-    }
 }
 
 impl Call<'_> {
@@ -321,28 +233,6 @@ pub(super) fn nested_step_error(step: &str) -> JobError {
     JobError::fail(format!(
         "the step {step:?} is inside another, but steps cannot be nested"
     ))
-}
-
-/// The step name that a running call has reserved. It is free again if the call fails or is dropped, so that the
-/// handler can try once more.
-pub(super) struct NameReservation<'a> {
-    attempt: &'a Attempt,
-    name: Option<Name>,
-}
-
-impl NameReservation<'_> {
-    /// Keeps the name reserved for the rest of the run, because its call has got a value.
-    pub(super) fn keep(mut self) {
-        self.name = None;
-    }
-}
-
-impl Drop for NameReservation<'_> {
-    fn drop(&mut self) {
-        if let Some(name) = &self.name {
-            self.attempt.replay().free(name);
-        }
-    }
 }
 
 /// Runs the body of a call, and holds back its error until no other step's work is running. Otherwise `try_join!` would
@@ -365,14 +255,6 @@ pub(super) fn run_holding_back_error<T>(
 
 pub(crate) fn step_name(name: &str) -> Result<Name, JobError> {
     Name::new(name).map_err(permanent_error)
-}
-
-/// Returns the reply, or an error if the store has refused the call because the claim was lost.
-pub(super) fn unless_refused(reply: StepReply) -> Result<StepReply, JobError> {
-    match reply {
-        StepReply::Refused => Err(lost_claim()),
-        reply => Ok(reply),
-    }
 }
 
 /// Converts an error that another attempt would have too, so that the job is not retried.

@@ -144,7 +144,7 @@ impl Attempt {
                 Some(value) if FailedAttempt::decode(value.get().as_bytes()).is_some() => {
                     // Mark the sleep after this attempt as reached. The replay would otherwise wait for the handler to
                     // ask for that saved step.
-                    self.sequencer.reach(&backoff_name(name, number));
+                    self.sequencer.note_reached(&backoff_name(name, number));
                     number += 1;
                 }
                 // The handler asks because it is about to do the work.

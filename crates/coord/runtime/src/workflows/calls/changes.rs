@@ -50,7 +50,7 @@ impl Attempt {
             // No race has dropped a branch yet, so unchanged code must ask for every saved result.
             state.unreached.needs_all_results = true;
         });
-        self.sequencer.expect(steps);
+        self.sequencer.expect_saved_steps(steps);
     }
 
     /// Runs the check for changed code before the new step `name` begins. Waits and spawns of child jobs count as steps

@@ -13,7 +13,7 @@ use std::{pin::pin, time::Duration};
 use futures_util::future::{Either, select};
 use serde::de::DeserializeOwned;
 
-use super::{NameReservation, run_holding_back_error, step_name, wrong_step_kind};
+use super::{names::NameReservation, run_holding_back_error, step_name, wrong_step_kind};
 use crate::{
     Name, Payload, Step, StepAction, StepReply, Timer, ceil_seconds, timeout_of,
     worker::{attempt::Attempt, error::JobError},

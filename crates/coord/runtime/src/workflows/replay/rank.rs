@@ -22,7 +22,7 @@ pub(crate) enum Rank {
 
 impl Rank {
     /// True if the call only decides something about the code. Such a permit neither waits for the values in
-    /// `Calls::expected`, nor removes any from that set.
+    /// `Calls::expected_orders`, nor removes any from that set.
     pub(super) fn is_decision(self) -> bool {
         matches!(self, Self::Patch | Self::NewStep)
     }

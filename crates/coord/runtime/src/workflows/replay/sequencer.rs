@@ -12,19 +12,22 @@
 //! - A call returns an error, and the job goes to sleep, only when no step's work is running.
 //! - A *stalled* call, which the handler has stopped polling, holds up neither of those.
 //!
-//! A step's *work* is the closure that computes its value. [`OtherWork`] is *hidden* if the handler runs in another
-//! process.
+//! Saved values rank by the order in which an earlier run returned them. A *decision* is a rank that returns no value and
+//! starts no work, such as a patch's.
+//!
+//! A step's *work* is the closure that computes its value. [`OtherWork`] is whatever else the handler awaits. It is *hidden*
+//! if the handler runs in another process.
 
+mod call;
 mod driver;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    future::poll_fn,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
-    task::{Context, Poll, Wake, Waker},
+    task::{Wake, Waker},
 };
 
 use super::{
@@ -34,22 +37,21 @@ use super::{
 };
 use crate::{CHANGE_NOTE, Name, Step};
 
-pub(crate) use self::driver::{Driver, Suspension};
-
-/// If a call is polled this often within one poll of its handler, the handler is blocking on it with its own
-/// executor. The driver cannot run then, so the call continues without a permit.
-const POLLS_WHEN_BLOCKING: u32 = 100;
+pub(crate) use self::{
+    call::Call,
+    driver::{Driver, Suspension},
+};
 
 #[derive(Debug, PartialEq)]
 enum CallState {
     /// The call is active outside the step's work, for example in the store.
     Busy,
     /// The step's work is running.
-    Running,
-    /// The call wants a permit. `fails` is true if it will return an error, so that it must wait until no work runs.
-    Ready { rank: Rank, fails: bool },
+    Working,
+    /// The call wants a permit. `will_fail` is true if it will return an error, so that it must wait until no work runs.
+    WantsPermit { rank: Rank, will_fail: bool },
     /// The call waits for the step with this name, which has no value yet. The job may sleep on it.
-    Waiting(Name),
+    AwaitsValue(Name),
 }
 
 /// What the sequencer knows about one unfinished call.
@@ -75,10 +77,10 @@ impl CallEntry {
 
 /// A call that wants a permit. The least one is next.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct ReadyCall {
+struct PermitRequest {
     rank: Rank,
     id: u64,
-    fails: bool,
+    will_fail: bool,
 }
 
 /// The state that the calls of one run share with its driver.
@@ -87,11 +89,13 @@ struct Calls {
     /// The unfinished calls by id. Ids grow in the order in which the calls were made.
     entries: BTreeMap<u64, CallEntry>,
     last_id: u64,
+    /// The innermost call that is being polled. A call that is made meanwhile is nested in it.
     polled_call: Option<u64>,
+    /// The number of times that the driver has polled the handler.
     handler_polls: u64,
     /// The number of changes to `entries`. The driver compares it to learn whether any call has made progress.
     changes: u64,
-    /// The orders of the values that earlier runs have had, and this one has not.
+    /// The [`Step::answer_order`]s of the values that earlier runs have returned to the handler, and this one has not.
     expected_orders: BTreeSet<i64>,
     /// The order of the last step that earlier runs have begun.
     last_saved_order: Option<i64>,
@@ -101,9 +105,13 @@ struct Calls {
 }
 
 impl Calls {
-    fn ready(&self) -> impl Iterator<Item = ReadyCall> {
+    fn permit_requests(&self) -> impl Iterator<Item = PermitRequest> {
         self.entries.iter().filter_map(|(id, entry)| match entry.state {
-            CallState::Ready { rank, fails } => Some(ReadyCall { rank, id: *id, fails }),
+            CallState::WantsPermit { rank, will_fail } => Some(PermitRequest {
+                rank,
+                id: *id,
+                will_fail,
+            }),
             _ => None,
         })
     }
@@ -112,16 +120,39 @@ impl Calls {
     ///
     /// That is the call with the lowest rank, with one exception. If an unreached saved step would come before that
     /// call, a patch goes first, because its branch may reach the step only after the patch is decided.
-    fn next(&self) -> Option<ReadyCall> {
-        let lowest = self.ready().min()?;
+    fn next_request(&self) -> Option<PermitRequest> {
+        let lowest = self.permit_requests().min()?;
         let unreached = self.progress.unreached.first_order();
         if unreached.is_some_and(|order| Rank::Recorded(order) < lowest.rank) {
             return self
-                .ready()
+                .permit_requests()
                 .find(|call| call.rank == Rank::Patch)
                 .or(Some(lowest));
         }
         Some(lowest)
+    }
+
+    /// Returns the first call in `state` that is neither stalled nor waiting for a nested call.
+    fn first_active(&self, state: &CallState) -> Option<u64> {
+        let polled = || self.entries.iter().filter(|(_, entry)| !entry.is_stalled);
+        let parents: BTreeSet<u64> = polled().filter_map(|(_, entry)| entry.parent).collect();
+        polled()
+            .find(|(id, entry)| entry.state == *state && !parents.contains(id))
+            .map(|(id, _)| *id)
+    }
+
+    /// The steps for whose values calls wait.
+    fn awaited_steps(&self) -> impl Iterator<Item = &Name> {
+        self.entries.values().filter_map(|entry| match &entry.state {
+            CallState::AwaitsValue(step) => Some(step),
+            _ => None,
+        })
+    }
+
+    /// Returns `true` if a permit at this rank would skip a value that an earlier run got first.
+    fn would_skip_value(&self, rank: Rank) -> bool {
+        let first = self.expected_orders.first();
+        !rank.is_decision() && first.is_some_and(|first| Rank::Recorded(*first) < rank)
     }
 
     /// Gives a call its permit, by making it busy and waking it. A permit for `Rank::Start` goes to all calls that want
@@ -139,9 +170,9 @@ impl Calls {
             self.expected_orders.pop_first();
         }
 
-        let starts = CallState::Ready {
+        let starts = CallState::WantsPermit {
             rank: Rank::Start,
-            fails: false,
+            will_fail: false,
         };
         for (entry_id, entry) in &mut self.entries {
             if *entry_id == id || rank == Rank::Start && entry.state == starts {
@@ -192,7 +223,7 @@ impl Sequencer {
     }
 
     /// Takes the steps that earlier runs have saved, which this run is expected to reach.
-    pub(crate) fn expect(&self, steps: &[Step]) {
+    pub(crate) fn expect_saved_steps(&self, steps: &[Step]) {
         let mut calls = self.calls();
         calls.expected_orders = steps.iter().filter_map(|step| step.answer_order).collect();
         calls.last_saved_order = steps.iter().filter_map(|step| step.begin_order).max();
@@ -201,7 +232,7 @@ impl Sequencer {
     }
 
     /// Notes that the handler has asked for a step.
-    pub(crate) fn reach(&self, name: &str) {
+    pub(crate) fn note_reached(&self, name: &str) {
         let progress = &mut self.calls().progress;
         progress.unreached.reach(name);
         // The worker's other runs may need to know that this code has the step: see `wait_for_branch`.
@@ -217,7 +248,7 @@ impl Sequencer {
         // If an earlier run began this step, the handler has skipped the unreached results before it. Their branches
         // have presumably lost a `select!`. That does not hold while a new step wants its permit, because changed code
         // may have replaced those results with the new step.
-        let has_new_step = calls.ready().any(|call| call.rank == Rank::NewStep);
+        let has_new_step = calls.permit_requests().any(|call| call.rank == Rank::NewStep);
         if let Some(order) = begin_order
             && begin_order <= calls.last_saved_order
             && !has_new_step
@@ -248,7 +279,7 @@ impl Sequencer {
 
     /// Returns the waker of the handler's task. Unlike the clones of the handler's own waker, its clones do not count
     /// as other work.
-    pub(crate) fn task(&self) -> Option<Waker> {
+    pub(crate) fn task_waker(&self) -> Option<Waker> {
         self.calls().task.clone()
     }
 
@@ -265,144 +296,5 @@ impl Sequencer {
 
     fn calls(&self) -> MutexGuard<'_, Calls> {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// One call of a step, a wait or the like.
-pub(crate) struct Call<'s> {
-    sequencer: &'s Sequencer,
-    id: u64,
-    waker: Arc<CallWaker>,
-}
-
-impl Call<'_> {
-    /// Runs the body of the call. The body is boxed, because each level of nested steps would otherwise
-    /// multiply the size of the handler's future.
-    pub(crate) fn run<T>(&self, body: impl Future<Output = T>) -> impl Future<Output = T> {
-        let mut body = Box::pin(body);
-        let waker = Waker::from(Arc::clone(&self.waker));
-        poll_fn(move |cx| {
-            let _current = self.become_current(cx.waker());
-            body.as_mut().poll(&mut Context::from_waker(&waker))
-        })
-    }
-
-    /// True if the work of a step has made this call.
-    pub(crate) fn is_nested(&self) -> bool {
-        let calls = self.sequencer.calls();
-        calls
-            .entries
-            .get(&self.id)
-            .is_some_and(|entry| entry.parent.is_some())
-    }
-
-    /// Records that the handler still polls this call, for a call that is not polled through `run`.
-    pub(crate) fn note_poll(&self, waker: &Waker) {
-        drop(self.become_current(waker));
-    }
-
-    /// Runs the work of a step.
-    pub(crate) async fn work<T>(&self, work: impl Future<Output = T>) -> T {
-        self.set_state(CallState::Running);
-        self.sequencer
-            .calls()
-            .entries
-            .entry(self.id)
-            .and_modify(|entry| entry.has_begun = true);
-        let result = work.await;
-        self.set_state(CallState::Busy);
-        result
-    }
-
-    /// Waits until all calls with a lower rank have had their permits.
-    pub(crate) async fn wait_for_permit(&self, rank: Rank) {
-        self.park(CallState::Ready { rank, fails: false }).await;
-    }
-
-    /// Like [`wait_for_permit`](Self::wait_for_permit), but also waits until no other step is running.
-    pub(crate) async fn wait_to_fail(&self, rank: Rank) {
-        self.park(CallState::Ready { rank, fails: true }).await;
-    }
-
-    /// Lets the job sleep until this step has a value. Returns only if the job stays awake, so that the
-    /// caller can check for the value again.
-    pub(crate) async fn wait_for(&self, step: Name) {
-        self.park(CallState::Waiting(step)).await;
-    }
-
-    /// Enters `state`, and waits until the driver makes the call busy again.
-    async fn park(&self, state: CallState) {
-        let needs_permit = matches!(state, CallState::Ready { .. });
-        let parked_in = self.set_state(state);
-        // The polls of this call within the handler's poll number `parked_in`.
-        let mut polls = 0;
-
-        poll_fn(|cx| {
-            let calls = self.sequencer.calls();
-            let is_busy = calls
-                .entries
-                .get(&self.id)
-                .is_none_or(|entry| entry.state == CallState::Busy);
-            if is_busy || polls == POLLS_WHEN_BLOCKING {
-                return Poll::Ready(());
-            }
-
-            // The handler may block on this call with its own executor, which polls again only after a wake. So the
-            // call wakes itself until the handler returns to the driver, or until `POLLS_WHEN_BLOCKING` is reached.
-            if needs_permit && calls.handler_polls == parked_in {
-                polls += 1;
-                cx.waker().wake_by_ref();
-            }
-            Poll::Pending
-        })
-        .await;
-        self.set_state(CallState::Busy);
-    }
-
-    /// Sets the call's state, and returns the number of the handler's current poll.
-    fn set_state(&self, state: CallState) -> u64 {
-        let mut calls = self.sequencer.calls();
-        calls.changes += 1;
-        calls
-            .entries
-            .entry(self.id)
-            .and_modify(|entry| entry.state = state);
-        calls.handler_polls
-    }
-
-    /// Begins a poll of this call: stores the caller's waker, and clears `is_stalled`. Until the guard is
-    /// dropped, new calls count as nested in this one.
-    fn become_current(&self, waker: &Waker) -> CurrentCallGuard<'_> {
-        self.waker.register(waker);
-        let mut calls = self.sequencer.calls();
-        calls
-            .entries
-            .entry(self.id)
-            .and_modify(|entry| entry.is_stalled = false);
-        CurrentCallGuard {
-            sequencer: self.sequencer,
-            outer: calls.polled_call.replace(self.id),
-        }
-    }
-}
-
-impl Drop for Call<'_> {
-    fn drop(&mut self) {
-        self.waker.disconnect();
-        let mut calls = self.sequencer.calls();
-        calls.changes += 1;
-        calls.entries.remove(&self.id);
-    }
-}
-
-/// Restores the current call, also after a panic.
-struct CurrentCallGuard<'s> {
-    sequencer: &'s Sequencer,
-    outer: Option<u64>,
-}
-
-impl Drop for CurrentCallGuard<'_> {
-    fn drop(&mut self) {
-        self.sequencer.calls().polled_call = self.outer;
     }
 }

@@ -4,7 +4,6 @@
 //! sequencer](super) has the calls and the invariants.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
     pin::Pin,
     sync::{
         Arc,
@@ -18,7 +17,7 @@ use esker_db_api::{Instant, sleep};
 use futures_util::{FutureExt as _, task::AtomicWaker};
 use tokio::sync::Semaphore;
 
-use super::{CallEntry, CallState, Calls, ReadyCall, Sequencer};
+use super::{CallState, Calls, PermitRequest, Sequencer};
 use crate::{
     BoxFuture, Name,
     workflows::replay::{catch_up::ReplayProgress, probes::Departure, rank::Rank},
@@ -200,116 +199,110 @@ impl<'s> Driver<'s> {
     /// 4. No call wants a permit, so the job sleeps.
     /// 5. The next call gets its permit.
     fn decide(&mut self, waker: &Waker, clones: usize) -> DriverDecision {
-        let mut calls = self.sequencer.calls();
-        let next = calls.next();
-        let Calls {
-            entries,
-            changes,
-            expected_orders,
-            progress,
-            ..
-        } = &mut *calls;
+        let sequencer = self.sequencer;
+        let mut guard = sequencer.calls();
+        let calls = &mut *guard;
 
-        let is_waiting = entries
-            .values()
-            .any(|entry| matches!(entry.state, CallState::Waiting(_)));
-        if next.is_none() && !is_waiting {
+        let next = calls.next_request();
+        if next.is_none() && calls.awaited_steps().next().is_none() {
             return DriverDecision::Wait(None);
         }
 
         // A busy call holds up every decision. Running work holds up only a failure or a sleep.
-        let running = first_active(entries, &CallState::Running);
-        let must_be_alone = next.is_none_or(|call| call.fails);
-        if let Some(id) = first_active(entries, &CallState::Busy).or(running.filter(|_| must_be_alone)) {
-            // This call was tested for a stall and nothing has changed since, so it is really active. Wait for it.
-            let test = StallTest {
-                call_id: id,
-                changes: *changes,
-            };
-            if self.stall_test.replace(test) == Some(test) {
-                return if is_waiting {
-                    DriverDecision::StayAwake
-                } else {
-                    DriverDecision::Wait(None)
-                };
-            }
-
-            // Test for a stall: set `is_stalled`, and wake the call. If the handler still polls it, `become_current`
-            // clears the flag. Otherwise the call stops holding up the others.
-            entries.entry(id).and_modify(|entry| {
-                entry.is_stalled = true;
-                entry.wake();
-            });
-            return DriverDecision::PollAgain;
+        let working = calls.first_active(&CallState::Working);
+        let must_be_alone = next.is_none_or(|request| request.will_fail);
+        if let Some(id) = calls
+            .first_active(&CallState::Busy)
+            .or(working.filter(|_| must_be_alone))
+        {
+            return self.test_or_await(calls, id);
         }
-
-        // A branch with other work may still be on its way to a step. It is too early to go on without that branch if
-        // the job would sleep, or if the next permit would skip a value that an earlier run got first.
-        let is_early = next.is_none_or(|ReadyCall { rank, .. }| {
-            !rank.is_decision()
-                && expected_orders
-                    .first()
-                    .is_some_and(|first| Rank::Recorded(*first) < rank)
-        });
 
         // Clones of the handler's waker that no call holds belong to other work. `progress` may then delay the permit.
-        let call_wakers = entries.values().filter(|entry| entry.waker.holds(waker));
+        let call_wakers = calls.entries.values().filter(|entry| entry.waker.holds(waker));
         let has_other_futures = clones > call_wakers.count();
-        let work = self.sequencer.other_work(has_other_futures);
-        if let Some(delay) = next.and_then(|call| progress.delay(call.rank, work)) {
-            return DriverDecision::wait_for_branch(delay, progress);
+        let work = sequencer.other_work(has_other_futures);
+        if let Some(delay) = next.and_then(|request| calls.progress.delay(request.rank, work)) {
+            return DriverDecision::wait_for_branch(delay, &mut calls.progress);
         }
 
-        // Even if `progress` asks for no delay, an early decision waits for other work, for up to `OTHER_WORK_TIMEOUT`
-        // since the calls last changed. Hidden work delays only a permit, and not a sleep.
-        let has_other_work =
-            has_other_futures || next.is_some() && self.sequencer.has_hidden_work.load(SeqCst);
-        if is_early && running.is_none() && has_other_work {
-            let ongoing = self.other_work_wait.filter(|wait| wait.changes == *changes);
-            let since = ongoing.map_or_else(Instant::now, |wait| wait.since);
-            self.other_work_wait = Some(OtherWorkWait {
-                changes: *changes,
-                since,
-            });
-            let waited = since.elapsed();
-            if let Some(left) = OTHER_WORK_TIMEOUT.checked_sub(waited) {
-                // Dropping a clone of the waker wakes nobody, so the driver polls. Each pause is as long as the wait
-                // so far, which doubles the pauses.
-                return DriverDecision::wait_for_branch(
-                    waited.min(left).max(Duration::from_millis(1)),
-                    progress,
-                );
+        // Even without that delay, it is too early to go on without the other work if the job would sleep, or if the
+        // permit would skip an expected value. Hidden work delays only a permit, and not a sleep.
+        let is_early = next.is_none_or(|request| calls.would_skip_value(request.rank));
+        let has_other_work = has_other_futures || next.is_some() && sequencer.has_hidden_work.load(SeqCst);
+        if is_early && working.is_none() && has_other_work {
+            match self.continue_other_work_wait(calls.changes) {
+                Some(pause) => return DriverDecision::wait_for_branch(pause, &mut calls.progress),
+                // The time is over, so no later call waits for the values that the handler has not asked for.
+                None => calls.expected_orders.clear(),
             }
-
-            // The time is over, so no later call waits for the values that the handler has not asked for.
-            expected_orders.clear();
         }
 
-        // If no call wants a permit, all wait for values, and the job can sleep.
-        let Some(ReadyCall { rank, id, .. }) = next else {
-            // Sleeping would discard the work that a stalled step has begun, so that step gets `longest_stall` to
-            // resume.
-            let is_half_done = entries.values().any(|entry| entry.has_begun && entry.is_stalled);
-            if self.sequencer.stays_awake.load(SeqCst)
-                || is_half_done
-                    && self.stalled_since.get_or_insert_with(Instant::now).elapsed() < self.longest_stall
-            {
-                return DriverDecision::StayAwake;
-            }
-
-            let steps = entries.values().filter_map(|entry| match &entry.state {
-                CallState::Waiting(step) => Some(step.clone()),
-                _ => None,
-            });
-            return DriverDecision::Suspend(Suspension::Sleep {
-                steps: steps.collect(),
-                drops_other_work: has_other_futures,
-            });
+        let Some(PermitRequest { rank, id, .. }) = next else {
+            return self.sleep_or_stay_awake(calls, has_other_futures);
         };
-
         self.stalled_since = None;
         calls.give_permit(rank, id, work);
         DriverDecision::PollAgain
+    }
+
+    /// Tests whether the call that holds up a decision has stalled. If it has passed that test and nothing has changed
+    /// since, it is really active, and the driver waits for it.
+    fn test_or_await(&mut self, calls: &mut Calls, id: u64) -> DriverDecision {
+        let test = StallTest {
+            call_id: id,
+            changes: calls.changes,
+        };
+        if self.stall_test.replace(test) == Some(test) {
+            return if calls.awaited_steps().next().is_some() {
+                DriverDecision::StayAwake
+            } else {
+                DriverDecision::Wait(None)
+            };
+        }
+
+        // If the handler still polls the call after this wake, that poll clears the flag. Otherwise the call stops holding
+        // up the others.
+        calls.entries.entry(id).and_modify(|entry| {
+            entry.is_stalled = true;
+            entry.wake();
+        });
+        DriverDecision::PollAgain
+    }
+
+    /// Begins or continues the wait for other work, and returns its next pause. Returns `None` if the calls have not
+    /// changed for `OTHER_WORK_TIMEOUT`.
+    ///
+    /// Dropping a clone of the waker wakes nobody, so the driver polls. Each pause is as long as the wait so far, which
+    /// doubles the pauses.
+    fn continue_other_work_wait(&mut self, changes: u64) -> Option<Duration> {
+        let ongoing = self.other_work_wait.filter(|wait| wait.changes == changes);
+        let since = ongoing.map_or_else(Instant::now, |wait| wait.since);
+        self.other_work_wait = Some(OtherWorkWait { changes, since });
+
+        let waited = since.elapsed();
+        let left = OTHER_WORK_TIMEOUT.checked_sub(waited)?;
+        Some(waited.min(left).max(Duration::from_millis(1)))
+    }
+
+    /// Decides about a job whose calls all wait for values.
+    fn sleep_or_stay_awake(&mut self, calls: &Calls, has_other_futures: bool) -> DriverDecision {
+        // Sleeping would discard the work that a stalled step has begun, so that step gets `longest_stall` to resume.
+        let is_half_done = calls
+            .entries
+            .values()
+            .any(|entry| entry.has_begun && entry.is_stalled);
+        if self.sequencer.stays_awake.load(SeqCst)
+            || is_half_done
+                && self.stalled_since.get_or_insert_with(Instant::now).elapsed() < self.longest_stall
+        {
+            return DriverDecision::StayAwake;
+        }
+
+        DriverDecision::Suspend(Suspension::Sleep {
+            steps: calls.awaited_steps().cloned().collect(),
+            drops_other_work: has_other_futures,
+        })
     }
 
     /// Wakes the waiting calls if their next check is due, and returns whether it was.
@@ -323,22 +316,13 @@ impl<'s> Driver<'s> {
 
         self.recheck_timer = None;
         for entry in self.sequencer.calls().entries.values_mut() {
-            if matches!(entry.state, CallState::Waiting(_)) {
+            if matches!(entry.state, CallState::AwaitsValue(_)) {
                 entry.state = CallState::Busy;
                 entry.wake();
             }
         }
         true
     }
-}
-
-/// Returns the first call in `state` that is neither stalled nor waiting for a nested call.
-fn first_active(entries: &BTreeMap<u64, CallEntry>, state: &CallState) -> Option<u64> {
-    let polled = || entries.iter().filter(|(_, entry)| !entry.is_stalled);
-    let parents: BTreeSet<u64> = polled().filter_map(|(_, entry)| entry.parent).collect();
-    polled()
-        .find(|(id, entry)| entry.state == *state && !parents.contains(id))
-        .map(|(id, _)| *id)
 }
 
 /// Returns `false` if the task has spent tokio's cooperative budget. `select!` then skips branches that are
