@@ -1,11 +1,14 @@
 //! A lock that renews itself, and is released when it is dropped (CL-08, CL-09).
 //!
-//! A [`GuardRequest`] waits in the lock's line, and becomes a [`LockGuard`]. A tokio task then renews the lock.
+//! A [`GuardRequest`] takes the lock, and becomes a [`LockGuard`]. A tokio task then renews the lock, and another
+//! releases it.
 //!
 //! Invariants:
-//! - Each request has its own owner name, and each release names its fence. So no cleanup frees another holder's lock.
-//! - Until the guard exists, the request is responsible for freeing the lock. From then on, the guard is.
-//! - A guard checks the clock itself, so it reports a loss even if the renewal task has not run since a suspension.
+//! - Each release names its fence, so that it cannot free another holder's lock.
+//! - A guard checks the clock itself, so it reports a loss even if the process was suspended and the renewal task has
+//!   not run since.
+
+mod request;
 
 use std::{
     error, fmt,
@@ -13,131 +16,19 @@ use std::{
     pin::pin,
     sync::{Arc, OnceLock},
     task::Poll,
-    time::Duration,
 };
 
-use esker_db_api::{Backoff, random};
 use tokio::{runtime::Handle, sync::oneshot, task::AbortHandle};
 use tokio_util::sync::CancellationToken;
 
 use super::{
     cleanup::{self, CLEANUP_WAIT, within},
     lease::Lease,
-    lock::unique_owner,
-    waiter::{OwnerKind, Waiter},
+    waiter::Waiter,
 };
-use crate::{Error, LocalName, Lock, LockHold, LockRequest, Name, Result, Store, ceil_seconds, positive};
+use crate::{Error, Lock, LockHold, LockRequest, Name, Result, Store};
 
-/// The shortest ttl that can be renewed. Times are whole seconds, so a ttl of 1 may expire at once.
-const MIN_TTL: i64 = 2;
-
-impl Store {
-    /// Waits for a lock, and holds it until the guard is dropped (CL-08). This is the usual way to take a lock.
-    ///
-    /// Waiters get the lock in the order of their arrival, in all processes (CL-05). To give up, drop the future,
-    /// for example with a timeout.
-    ///
-    /// If this process dies, the lock expires after `ttl`. That is rounded up to whole seconds, and to at least two.
-    ///
-    /// The call fails if its first request to the database does. Once it waits, it retries after transient failures.
-    ///
-    /// # Panics
-    ///
-    /// Panics outside a tokio runtime, which the renewal needs.
-    pub async fn hold_lock(&self, name: &str, ttl: Duration) -> Result<LockGuard> {
-        GuardRequest::new(self, Name::new(name)?, None, ttl)?.wait().await
-    }
-
-    /// Like [`hold_lock`](Self::hold_lock), but returns `None` if the lock is held. Use this to skip work that
-    /// another holder is already doing.
-    ///
-    /// It takes a free lock even if others wait for it.
-    pub async fn try_hold_lock(&self, name: &str, ttl: Duration) -> Result<Option<LockGuard>> {
-        let mut request = GuardRequest::new(self, Name::new(name)?, None, ttl)?;
-        request.take_if_free().await
-    }
-}
-
-/// The steps of [`Store::hold_lock`], for any name and owner. Dropping this gives up (CL-07).
-pub struct GuardRequest {
-    /// Sends the requests. If it is dropped before `disable_cleanup`, it leaves the line and frees the lock.
-    waiter: Waiter,
-}
-
-impl GuardRequest {
-    /// Prepares a request. The name may be one that is reserved for Esker's own locks. `owner` names the holder, and
-    /// gets a random suffix, because the cleanup of a request must not free the lock of another.
-    pub fn new(store: &Store, name: Name, owner: Option<&str>, ttl: Duration) -> Result<Self> {
-        let ttl = ceil_seconds(ttl);
-        positive("ttl", ttl)?;
-
-        let owner = owner.map_or_else(unique_owner, |owner| {
-            format!("{owner}-{:016x}", random(|rng| rng.u64(..)))
-        });
-        let owner = LocalName::new(&owner)?;
-        let waiter = Waiter::new(store, name, owner, ttl.max(MIN_TTL), OwnerKind::Unique);
-        Ok(Self { waiter })
-    }
-
-    /// Takes the lock if it is free, without joining the line.
-    pub async fn take_if_free(&mut self) -> Result<Option<LockGuard>> {
-        // A guard that was just dropped may still be releasing the lock.
-        let name = &self.waiter.request.name;
-        self.waiter.store.cleanups.wait(Some(name), CLEANUP_WAIT).await;
-
-        let lock = self.waiter.request_out_of_turn().await?;
-        self.guard(lock).await
-    }
-
-    /// Takes the lock if it is free and nobody waits ahead. Otherwise it joins the line, and [`wait`](Self::wait)
-    /// can follow.
-    pub async fn take_or_join(&mut self) -> Result<Option<LockGuard>> {
-        let lock = self.waiter.request().await?;
-        self.guard(lock).await
-    }
-
-    /// Waits for the lock. Once the store has answered a first request, transient failures are retried.
-    pub async fn wait(mut self) -> Result<LockGuard> {
-        let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
-        loop {
-            // Wait until the lock may be free, unless this is the first request or the retry of a failed one.
-            let is_retry = backoff.taken() > 0;
-            if !is_retry && !self.waiter.request.is_first {
-                self.waiter.pause().await?;
-            }
-
-            match self.take_or_join().await {
-                Ok(Some(guard)) => return Ok(guard),
-                Ok(None) => backoff.reset(),
-                Err(error) if error.is_transient() && !self.waiter.request.is_first => {
-                    if !is_retry {
-                        tracing::warn!(
-                            lock = %self.waiter.request.name,
-                            error = error.report(),
-                            "could not request a lock; retrying"
-                        );
-                    }
-                    backoff.wait().await;
-                }
-                Err(error) => return Err(error),
-            }
-        }
-    }
-
-    /// Wraps a lock that the waiter has taken. Returns `None` if there is none, or if it has expired already.
-    async fn guard(&mut self, lock: Option<Lock>) -> Result<Option<LockGuard>> {
-        let Some(lock) = lock else { return Ok(None) };
-
-        // After a late or lost answer, little may be left of the ttl, so renew the lock before the caller relies on it.
-        if lock.is_renewal_due() && !lock.renew(self.waiter.request.ttl).await? {
-            return Ok(None);
-        }
-
-        let guard = LockGuard::new(lock, &self.waiter);
-        self.waiter.disable_cleanup();
-        Ok(Some(guard))
-    }
-}
+pub use self::request::GuardRequest;
 
 /// A held lock, from [`Store::hold_lock`]. A tokio task renews it, and dropping this value releases it.
 ///
@@ -149,13 +40,13 @@ pub struct LockGuard {
     store: Store,
     /// The request that took the lock, with its name, owner and ttl.
     request: LockRequest,
-    /// See [`Waiter::is_in_doubt`]. Such a request may take the lock again after its release.
+    /// True if one of its requests has failed with an unknown outcome. That one may take the lock again after the release.
     is_in_doubt: bool,
     /// The runtime for the cleanup, because the guard may be dropped outside it.
     runtime: Handle,
     /// The task that renews the lock. `None` once the release has begun.
     renewal: Option<AbortHandle>,
-    /// Set if a job's handler has taken the lock.
+    /// If a job's handler has taken the lock, this tells its workflow that the lock is held.
     _hold: Option<LockHold>,
 }
 
@@ -181,7 +72,7 @@ impl HeldLock {
 
     /// Returns the loss, if there is one. It first records an expired lease as a loss, because after a suspension the
     /// holder may run before the renewal task does.
-    fn loss(&self) -> Option<&LockLost> {
+    fn detect_loss(&self) -> Option<&LockLost> {
         if self.lease.has_expired() {
             self.lose(None);
         }
@@ -235,7 +126,7 @@ impl LockGuard {
 
     /// Returns `false` once the lock is [lost](Self::lost).
     pub fn is_held(&self) -> bool {
-        self.held.loss().is_none()
+        self.held.detect_loss().is_none()
     }
 
     /// Resolves when the guarded work must stop: the lock has expired, another process has released it, or the
@@ -245,7 +136,10 @@ impl LockGuard {
         poll_fn(|cx| {
             // This registers the waker. The loss is set before the token is cancelled.
             let _is_cancelled = lost.as_mut().poll(cx);
-            self.held.loss().cloned().map_or(Poll::Pending, Poll::Ready)
+            self.held
+                .detect_loss()
+                .cloned()
+                .map_or(Poll::Pending, Poll::Ready)
         })
         .await
     }

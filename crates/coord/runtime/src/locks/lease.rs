@@ -3,6 +3,9 @@
 //! The holder cannot see the store's clock, so it keeps its own estimate: the current [`Term`]. While a process is
 //! *suspended*, as when the machine sleeps, it does not run, and its timers then fire late and in any order.
 //!
+//! A term has an *end*, at which the holder stops its work, and a later *expiry*, from which another may get the lock or job.
+//! [`Lease::keep`] renews the lease, and [`Lease::during`] keeps the work from running past the end.
+//!
 //! Invariants:
 //! - A term counts from the moment of its request, so a slow answer never makes it last longer than in the store.
 //! - No renewal begins after the expiry, not even if the process was suspended.
@@ -233,11 +236,15 @@ impl Lease {
             // least until `late`, but never beyond the expiry.
             let late = now + LATE_RENEWAL_TIMEOUT.min(self.timing.interval / 2);
             let until = end.max(late.min(expiry));
-            let Some(asked) = self.renew_with_retries(until, &renew, &on_retried_error).await? else {
+            let Some(requested_at) = self.renew_with_retries(until, &renew, &on_retried_error).await? else {
                 return Ok(());
             };
-            self.set_term(Term::new(asked + self.timing.window, asked, self.timing.margin));
-            next_renewal = Some(asked + self.timing.interval);
+            self.set_term(Term::new(
+                requested_at + self.timing.window,
+                requested_at,
+                self.timing.margin,
+            ));
+            next_renewal = Some(requested_at + self.timing.interval);
         }
     }
 
@@ -250,32 +257,32 @@ impl Lease {
         on_retried_error: &impl Fn(&Error),
     ) -> Result<Option<Instant>> {
         let mut backoff = Backoff::default();
-        let mut last = Error::database("no answer in time", Outcome::Unknown);
+        let mut last_error = Error::database("no answer in time", Outcome::Unknown);
 
         loop {
-            let asked = Instant::now();
+            let requested_at = Instant::now();
             let renewal = select_biased! {
                 renewal = pin!(renew().fuse()) => renewal,
-                () = pin!(sleep_until(until).fuse()) => return Err(last),
+                () = pin!(sleep_until(until).fuse()) => return Err(last_error),
             };
 
             match renewal {
-                Ok(held) => return Ok(held.then_some(asked)),
+                Ok(held) => return Ok(held.then_some(requested_at)),
                 Err(error) if error.is_transient() => {
                     on_retried_error(&error);
-                    last = error;
+                    last_error = error;
                 }
                 Err(error) => return Err(error),
             }
 
             let left = until - Instant::now();
             if left.is_zero() {
-                return Err(last);
+                return Err(last_error);
             }
             sleep(backoff.pause().min(self.timing.interval).min(left)).await;
             // `until` may be the expiry itself, and a suspension may have lengthened the pause.
             if self.has_expired() {
-                return Err(last);
+                return Err(last_error);
             }
         }
     }

@@ -17,8 +17,8 @@ use tokio::runtime::Handle;
 
 use super::cleanup::{self, CLEANUP_WAIT, within};
 use crate::{
-    BoxFuture, Error, LocalName, Lock, LockReply, LockRequest, Name, Outcome, Result, Store, WakeReceiver,
-    lock_channel, wakes::wait::until,
+    BoxFuture, Error, LocalName, Lock, LockReply, LockRequest, Name, NextTime, Outcome, Result, Store,
+    WakeReceiver, lock_channel, wakes::wait::until,
 };
 
 /// The longest time between two requests, because a wake can be lost.
@@ -70,11 +70,21 @@ struct Reservation {
     since: Instant,
 }
 
+/// The time between two requests of a waiter.
+struct Pause {
+    /// The number of waiters ahead, which decides how many wakes end the pause.
+    ahead: u32,
+    longest: Duration,
+    /// The expiry of the holder's lock, which ends the pause too.
+    expiry: Option<NextTime>,
+}
+
 /// One caller's wait for a lock. If it is dropped in a tokio runtime, it leaves the line. It also frees the lock if a
 /// request has taken it, but the caller has not received it.
 pub(crate) struct Waiter {
     pub(super) store: Store,
     pub(super) request: LockRequest,
+    /// See [`OwnerKind`].
     has_unique_owner: bool,
     /// The request that is under way. The cleanup waits for its answer, so that the cancellation cannot arrive first.
     in_flight: Option<BoxFuture<'static, Result<LockReply>>>,
@@ -148,11 +158,11 @@ impl Waiter {
 
     /// Awaits a request, notes its reply, and returns the lock if the waiter holds it.
     async fn send(&mut self, request: BoxFuture<'static, Result<LockReply>>) -> Result<Option<Lock>> {
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let reply = self.in_flight.insert(request).await;
         self.in_flight = None;
 
-        let is_unknown = is_unknown(&reply);
+        let is_unknown = has_unknown_outcome(&reply);
         self.is_in_doubt |= is_unknown;
         self.needs_cleanup |= is_unknown || reply.is_ok();
 
@@ -180,7 +190,7 @@ impl Waiter {
             name,
             fence,
             ttl,
-            asked,
+            requested_at,
             left,
         )))
     }
@@ -192,25 +202,21 @@ impl Waiter {
 
     /// Waits until the next request may have another answer.
     pub(super) async fn pause(&mut self) -> Result<()> {
-        if self.wakes.is_none() && self.listen().await {
+        if self.wakes.is_none() && self.try_listen().await {
             // The lock may have been released before the listening began.
             return Ok(());
         }
 
-        // `expiry.wait` is the time that was left until the holder's lock expires.
-        let (ahead, longest_pause, expiry) = match self.last_reply {
-            Some(LockReply::HeldByOther { expiry, ahead }) if expiry.wait.is_zero() => {
-                (ahead, EXPIRY_PAUSE, None)
-            }
-            Some(LockReply::HeldByOther { expiry, ahead: 0 }) => (0, FIRST_POLL_INTERVAL, Some(expiry)),
-            Some(LockReply::HeldByOther { expiry, ahead }) => (ahead, POLL_INTERVAL, Some(expiry)),
-            Some(LockReply::Reserved { last_fence, ahead }) => {
-                (ahead, self.reservation_left(last_fence, ahead), None)
-            }
-            Some(LockReply::Held { .. }) | None => return Ok(()),
+        let Some(Pause {
+            ahead,
+            longest,
+            expiry,
+        }) = self.plan_pause()
+        else {
+            return Ok(());
         };
 
-        let timer = sleep(longest_pause);
+        let timer = sleep(longest);
         let expired = until(&*self.store.engine, expiry);
         let woken = async {
             match &mut self.wakes {
@@ -226,15 +232,41 @@ impl Waiter {
 
         // Once the reservation is over, the next request overtakes the waiters ahead.
         if let Some(LockReply::Reserved { last_fence, ahead }) = self.last_reply
-            && self.reservation_left(last_fence, ahead).is_zero()
+            && self.track_reservation(last_fence, ahead).is_zero()
         {
             self.request.overtakes_after = Some(last_fence);
         }
         Ok(())
     }
 
+    /// Returns the pause that the last reply calls for, or `None` if the next request can follow at once.
+    fn plan_pause(&mut self) -> Option<Pause> {
+        match self.last_reply? {
+            LockReply::Held { .. } => None,
+            LockReply::HeldByOther { expiry, ahead } if expiry.wait.is_zero() => Some(Pause {
+                ahead,
+                longest: EXPIRY_PAUSE,
+                expiry: None,
+            }),
+            LockReply::HeldByOther { expiry, ahead } => Some(Pause {
+                ahead,
+                longest: if ahead == 0 {
+                    FIRST_POLL_INTERVAL
+                } else {
+                    POLL_INTERVAL
+                },
+                expiry: Some(expiry),
+            }),
+            LockReply::Reserved { last_fence, ahead } => Some(Pause {
+                ahead,
+                longest: self.track_reservation(last_fence, ahead),
+                expiry: None,
+            }),
+        }
+    }
+
     /// Returns whether listening has begun. Without it, the waiter polls.
-    async fn listen(&mut self) -> bool {
+    async fn try_listen(&mut self) -> bool {
         let listening = self.store.engine.listen(lock_channel(&self.request.name));
         self.wakes = within(FIRST_POLL_INTERVAL, listening).await.and_then(Result::ok);
         self.wakes.is_some()
@@ -242,7 +274,7 @@ impl Waiter {
 
     /// Returns the time for which the lock stays reserved for those ahead. The first call with a new fence starts that
     /// time.
-    fn reservation_left(&mut self, last_fence: i64, ahead: u32) -> Duration {
+    fn track_reservation(&mut self, last_fence: i64, ahead: u32) -> Duration {
         let known = self.reservation.filter(|known| known.last_fence == last_fence);
         let since = known.map_or_else(Instant::now, |known| known.since);
         self.reservation = Some(Reservation { last_fence, since });
@@ -269,7 +301,7 @@ impl Drop for Waiter {
         cleanup::spawn(runtime, async move {
             if let Some(in_flight) = in_flight {
                 let reply = within(CLEANUP_WAIT, in_flight).await;
-                is_in_doubt |= reply.as_ref().is_none_or(is_unknown);
+                is_in_doubt |= reply.as_ref().is_none_or(has_unknown_outcome);
                 last_reply = reply.and_then(Result::ok).or(last_reply);
             }
 
@@ -298,8 +330,7 @@ impl Drop for Waiter {
     }
 }
 
-/// Returns `true` if a request has failed, but may have taken effect.
-fn is_unknown(reply: &Result<LockReply>) -> bool {
+fn has_unknown_outcome(reply: &Result<LockReply>) -> bool {
     reply
         .as_ref()
         .is_err_and(|error| error.outcome() == Outcome::Unknown)
