@@ -16,15 +16,16 @@
 //! - A page with events is valid in any round, because events never change. But they may have been trimmed since, so
 //!   the page serves only the readers that were there when its read began.
 
+mod pages;
+mod registry;
 mod shared_error;
 
 use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, VecDeque, btree_map::Entry},
+    collections::BTreeMap,
     future::{pending, poll_fn},
     mem,
     pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -35,27 +36,19 @@ use futures_util::{
     select_biased,
 };
 
-use self::shared_error::own_error;
-use crate::{
-    BoxFuture, Budget, Error, Name, ReadFrom, Result, Stream, StreamEvent, WakeReceiver, wakes::wait::Woken,
+use self::{
+    pages::{Page, PageCache},
+    shared_error::own_error,
 };
+use crate::{BoxFuture, Error, ReadFrom, Result, Stream, StreamEvent, WakeReceiver, wakes::wait::Woken};
+
+pub use self::registry::has_subscriptions;
 
 /// The most events in a page (CS-07).
 pub const EVENTS_PER_PAGE: usize = 256;
 
-/// The most events that a feed keeps for its slower readers. Their payloads are also limited, to `Budget::BYTES`.
-const MAX_KEPT_EVENTS: usize = 4 * EVENTS_PER_PAGE;
-
-/// The number of moments in a safety interval at which feeds poll.
+/// The number of *ticks* in a safety interval. Feeds poll only at ticks, so that their calls coincide.
 const TICKS_PER_INTERVAL: u32 = 5;
-
-/// The feeds that have readers, by the address of their engine. A feed keeps its engine alive, so the address is unique.
-static FEEDS: Mutex<BTreeMap<usize, EngineFeeds>> = Mutex::new(BTreeMap::new());
-
-struct EngineFeeds {
-    first_tick: Instant,
-    by_stream: BTreeMap<Name, Weak<Feed>>,
-}
 
 /// A read in progress. Its result is in `Arc`s, because each reader that shares the read gets a clone.
 type PageRead = BoxFuture<'static, Result<Arc<Page>, Arc<Error>>>;
@@ -81,11 +74,7 @@ struct FeedState {
     reads_begun: u64,
     /// By the offset after which they read.
     running_reads: BTreeMap<i64, WeakShared<PageRead>>,
-    /// The pages that some reader has not passed, in the order of their arrival.
-    pages: VecDeque<Arc<Page>>,
-    /// An empty page, which shows where the stream ends. The feed keeps the one that serves the most readers: that of
-    /// the latest round, and within it the lowest offset.
-    end: Option<Arc<Page>>,
+    pages: PageCache,
     readers_by_position: BTreeMap<i64, usize>,
 }
 
@@ -98,18 +87,6 @@ enum RoundEnd {
         newest_offset: Option<i64>,
     },
     Closed,
-}
-
-/// The result of one read.
-struct Page {
-    /// Counts the feed's reads from 1.
-    number: u64,
-    /// The round in which the read began.
-    round: u64,
-    /// The offset after which it has read.
-    after: i64,
-    events: Vec<StreamEvent>,
-    payload_bytes: usize,
 }
 
 /// One reader's place in the feed of its stream.
@@ -175,8 +152,8 @@ impl FeedReader {
         loop {
             let read = {
                 let mut state = lock(&self.feed.state);
-                let mut known = state.pages.iter().chain(&state.end);
-                if let Some(events) = known.find_map(|page| self.events_in(page)) {
+                let cached = state.pages.all().find_map(|page| self.events_in(page));
+                if let Some(events) = cached {
                     return Ok(events);
                 }
                 self.feed.join_read(&mut state, self.position)
@@ -210,7 +187,7 @@ impl FeedReader {
                 }
                 let round_end = state
                     .round_end
-                    .get_or_insert_with(|| self.feed.round_end().shared());
+                    .get_or_insert_with(|| self.feed.wait_for_round_end().shared());
                 round_end.clone()
             };
 
@@ -256,42 +233,7 @@ impl Drop for FeedReader {
     }
 }
 
-/// Returns `true` if the stream has subscriptions on its store.
-pub fn has_subscriptions(stream: &Stream) -> bool {
-    Feed::find(stream).is_some()
-}
-
 impl Feed {
-    fn find(stream: &Stream) -> Option<Arc<Self>> {
-        let feeds = lock(&FEEDS);
-        feeds
-            .get(&engine_address(stream))?
-            .by_stream
-            .get(&stream.name)?
-            .upgrade()
-    }
-
-    fn find_or_begin(stream: &Stream, wakes: WakeReceiver) -> Arc<Self> {
-        let mut feeds = lock(&FEEDS);
-        let feeds = feeds
-            .entry(engine_address(stream))
-            .or_insert_with(|| EngineFeeds {
-                first_tick: Instant::now(),
-                by_stream: BTreeMap::new(),
-            });
-        let known = feeds.by_stream.entry(stream.name.clone()).or_default();
-        known.upgrade().unwrap_or_else(|| {
-            let feed = Arc::new(Self {
-                stream: stream.clone(),
-                first_tick: feeds.first_tick,
-                wakes: Arc::new(Mutex::new(wakes)),
-                state: Mutex::default(),
-            });
-            *known = Arc::downgrade(&feed);
-            feed
-        })
-    }
-
     /// Returns the running read after this offset, or begins one. It is dropped with its last reader.
     fn join_read(self: &Arc<Self>, state: &mut FeedState, after: i64) -> Shared<PageRead> {
         if let Some(read) = state.running_reads.get(&after).and_then(WeakShared::upgrade) {
@@ -315,7 +257,7 @@ impl Feed {
                 payload_bytes: events.iter().map(|event| event.payload.as_bytes().len()).sum(),
                 events,
             });
-            state.keep(Arc::clone(&page));
+            state.pages.keep(Arc::clone(&page));
             Ok(page)
         };
 
@@ -327,7 +269,7 @@ impl Feed {
     }
 
     /// Returns a future that ends with the next wake, the safety interval, or the end of the wakes.
-    fn round_end(&self) -> BoxFuture<'static, RoundEnd> {
+    fn wait_for_round_end(&self) -> BoxFuture<'static, RoundEnd> {
         let wakes = Arc::clone(&self.wakes);
         let Stream { engine, name, .. } = self.stream.clone();
         let tick =
@@ -349,26 +291,6 @@ impl Feed {
     }
 }
 
-impl Drop for Feed {
-    fn drop(&mut self) {
-        let mut engines = lock(&FEEDS);
-        let Entry::Occupied(mut feeds) = engines.entry(engine_address(&self.stream)) else {
-            return;
-        };
-        let by_stream = &mut feeds.get_mut().by_stream;
-        // A new feed may have taken the place already.
-        if by_stream
-            .get(&self.stream.name)
-            .is_some_and(|feed| feed.strong_count() == 0)
-        {
-            by_stream.remove(&self.stream.name);
-        }
-        if by_stream.is_empty() {
-            feeds.remove();
-        }
-    }
-}
-
 impl FeedState {
     fn begin_round(&mut self, cause: RoundEnd) {
         self.round += 1;
@@ -378,38 +300,9 @@ impl FeedState {
         if let RoundEnd::SafetyInterval {
             newest_offset: Some(newest),
         } = cause
-            && let Some(end) = self.end.as_mut().filter(|end| newest <= end.after)
         {
-            *end = Arc::new(Page {
-                round: self.round,
-                events: Vec::new(),
-                ..**end
-            });
+            self.pages.renew_end(newest, self.round);
         }
-    }
-
-    /// Keeps a page for other readers. The oldest pages are evicted to stay within the limits.
-    fn keep(&mut self, page: Arc<Page>) {
-        if page.events.is_empty() {
-            // Prefer the later round, and then the lower offset.
-            let is_better =
-                |end: &Arc<Page>| (page.round, Reverse(page.after)) >= (end.round, Reverse(end.after));
-            if self.end.as_ref().is_none_or(is_better) {
-                self.end = Some(page);
-            }
-            return;
-        }
-
-        self.pages.push_back(page);
-        while self.pages.len() > 1 && self.keeps_too_much() {
-            self.pages.pop_front();
-        }
-    }
-
-    fn keeps_too_much(&self) -> bool {
-        let events: usize = self.pages.iter().map(|page| page.events.len()).sum();
-        let bytes: usize = self.pages.iter().map(|page| page.payload_bytes).sum();
-        events > MAX_KEPT_EVENTS || bytes > Budget::BYTES
     }
 
     /// Removes a reader from a position, and drops what no reader needs any more.
@@ -431,8 +324,7 @@ impl FeedState {
             .next()
             .copied()
             .unwrap_or(i64::MAX);
-        self.pages
-            .retain(|page| page.events.last().is_some_and(|last| last.offset > slowest));
+        self.pages.evict_up_to(slowest);
     }
 }
 
@@ -442,10 +334,6 @@ async fn read_page(stream: &Stream, after: i64) -> Result<Vec<StreamEvent>> {
         .engine
         .read(name, ReadFrom::After(after), EVENTS_PER_PAGE)
         .await
-}
-
-fn engine_address(stream: &Stream) -> usize {
-    Arc::as_ptr(&stream.engine).addr()
 }
 
 /// Returns the time until the last tick within a safety interval from now.
