@@ -151,7 +151,7 @@ impl<'a, F: AsyncFn() -> Arc<Link>> BatchForwarder<'a, F> {
 
     /// Sends a batch to the program as a job.
     fn begin_run(&self, program: &Arc<Link>, batch: &EventBatch) -> BatchRun<'_> {
-        let (channel, inbox) = program.open(program.keep_in_use(), self.on_hang);
+        let (channel, inbox) = program.open_run(program.keep_in_use(), self.on_hang);
         let first = &batch.events()[0];
         channel.send(&Outgoing::Job {
             id: first.offset,
@@ -194,7 +194,7 @@ impl<F: AsyncFn() -> Arc<Link>> BatchHandler for BatchForwarder<'_, F> {
                 is_reported.cancelled().await;
             }
             if let Some(reports) = self.reports {
-                reports.room().await;
+                reports.wait_for_room().await;
             }
             (self.next_program)().await
         };

@@ -46,7 +46,7 @@ impl ReportSender {
     }
 
     /// Waits until the program has caught up with its reports.
-    pub(super) async fn room(&self) {
+    pub(super) async fn wait_for_room(&self) {
         self.backlog.room().await;
     }
 
@@ -323,7 +323,7 @@ impl FailureReport {
     async fn send_to(&self, link: &Arc<Link>) -> bool {
         let _in_use = link.keep_in_use();
         // A report travels like a run of its own, which the program ends to confirm it.
-        let (exchange, mut inbox) = link.open((), OnHang::Wait);
+        let (exchange, mut inbox) = link.open_run((), OnHang::Wait);
         exchange.send(&Outgoing::Failed(&self.failure));
         // The inbox yields `None` if the process has ended.
         !matches!(timeout(CONFIRM_TIMEOUT, inbox.recv()).await, Ok(None))
@@ -361,7 +361,7 @@ mod tests {
     fn work_78_reports_of_16_mib_leave_no_room_until_one_is_gone() {
         let (sender, mut reports) = ReportSender::channel();
         let mut sent = 0;
-        while sender.room().now_or_never().is_some() && sent < 99 {
+        while sender.wait_for_room().now_or_never().is_some() && sent < 99 {
             let failure = FailedMessage {
                 id: sent,
                 queue: "q".to_owned(),
@@ -381,6 +381,6 @@ mod tests {
         assert_eq!(sent, 16);
 
         reports.try_recv().unwrap().is_delivered = true;
-        assert!(sender.room().now_or_never().is_some());
+        assert!(sender.wait_for_room().now_or_never().is_some());
     }
 }

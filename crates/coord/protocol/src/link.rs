@@ -5,41 +5,37 @@
 //! - Sending never waits. Lines collect in a [`WriteBuffer`], and [`Link::write`] writes them in order.
 //! - After a line with the tag `d7`, the next answer of `r7` is *direct*: it goes to a second output, on which the
 //!   calling thread waits (WORK-81).
-//! - A run stays open until the program sends its last message or ends, even after Esker has cancelled the run. An
-//!   open run keeps its slot, so a program that is still cleaning up gets no extra job.
 //! - A malformed or oversized line fails only its own run or request.
+//! - A program that does not read must not fill Esker's memory. Requests and small answers are *charged* to a
+//!   [`RequestBacklog`], and no line is read while that is full. Large answers wait for room in the buffer instead.
 
-use std::{
-    collections::HashMap,
-    io,
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+mod lines;
+mod runs;
 
-use esker_coord_runtime::BacklogEntry;
-use esker_coord_runtime::Executor;
-use esker_support::text::printable;
+use std::sync::Arc;
+
+use esker_coord_runtime::{BacklogEntry, Executor};
 use parking_lot::Mutex;
 use tokio::{
-    io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, BufReader},
+    io::{AsyncRead, AsyncWrite, BufReader},
     sync::{Semaphore, SetOnce, mpsc, watch},
 };
 use tokio_util::sync::CancellationToken;
 
+use self::{
+    lines::{TaggedLine, read_line},
+    runs::RunTable,
+};
 use super::{
     backlog::RequestBacklog,
-    messages::{CancelReason, Hello, Outgoing, Request, RunMessage, to_json},
+    messages::{Hello, Outgoing, Request, to_json},
     write_buffer::WriteBuffer,
 };
 
-/// The longest line from a program, without its line feed.
-const MAX_LINE_BYTES: usize = 16 << 20;
+pub(super) use self::runs::{OnHang, RunChannel};
 
 /// The most large answers that are read from the store at a time.
 const MAX_LARGE_READS: usize = 8;
-
-/// The time in which a program must end a run that was cancelled.
-const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 
 const RUN_TAG_PREFIX: char = 'j';
 
@@ -51,10 +47,9 @@ const DIRECT_TAG_PREFIX: char = 'd';
 /// A message, or what is wrong with it.
 pub(super) type Parsed<T> = Result<T, String>;
 
-type InboxSender = mpsc::UnboundedSender<Parsed<RunMessage>>;
-
 /// A line of a request.
-pub(super) struct Incoming {
+pub(super) struct RequestLine {
+    /// The number in its tag.
     pub(super) tag: u64,
     pub(super) request: Parsed<Request>,
     pub(super) charge: BacklogEntry,
@@ -65,7 +60,7 @@ pub(super) struct Incoming {
 pub(super) enum AnswerSize {
     /// It is charged to the backlog.
     Small,
-    /// Its request has waited for [`Link::room`].
+    /// Its request has waited for [`Link::wait_for_room`].
     Large,
 }
 
@@ -83,6 +78,7 @@ pub(crate) struct Link {
     output_buffer: WriteBuffer,
     /// The direct answers, if there is an output for them.
     direct_buffer: Option<WriteBuffer>,
+    /// The request whose next answer is direct.
     next_direct_request: Mutex<Option<u64>>,
     backlog: RequestBacklog,
     large_reads: LargeReads,
@@ -99,28 +95,6 @@ pub(crate) struct Link {
     ending: SetOnce<String>,
     /// Cancelled by `close`, after which `write` sends the remaining lines and ends.
     is_closed: CancellationToken,
-}
-
-#[derive(Default)]
-struct RunTable {
-    last_number: u64,
-    /// The runs that the program has not ended, by their numbers.
-    open: HashMap<u64, OpenRun>,
-}
-
-struct OpenRun {
-    inbox: InboxSender,
-    /// See [`Link::open`].
-    _guard: Box<dyn Send>,
-}
-
-/// The action to take if a program ignores the cancellation of a run.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum OnHang {
-    /// Cancel `Link::is_stuck` after `CANCEL_TIMEOUT`, upon which the process is killed.
-    Kill,
-    /// Leave the process alone. The run keeps its slot until it ends.
-    Wait,
 }
 
 /// Keeps a program's process alive after it has asked to be replaced.
@@ -178,38 +152,6 @@ impl Link {
         self.ending().is_none() && !self.is_stuck.is_cancelled() && !self.is_retiring.is_cancelled()
     }
 
-    /// Begins a run. Returns a channel for the messages to the program, and an inbox with the messages from it.
-    /// `guard`, such as the run's slot, is dropped when the program has ended the run.
-    pub(super) fn open(
-        self: &Arc<Self>,
-        guard: impl Send + 'static,
-        on_hang: OnHang,
-    ) -> (RunChannel, mpsc::UnboundedReceiver<Parsed<RunMessage>>) {
-        let (sender, inbox) = mpsc::unbounded_channel();
-
-        let mut runs = self.runs.lock();
-        runs.last_number += 1;
-        let run_number = runs.last_number;
-        // If the program has ended, the sender is dropped instead, so the inbox is closed from the start.
-        if self.ending().is_none() {
-            runs.open.insert(
-                run_number,
-                OpenRun {
-                    inbox: sender,
-                    _guard: Box::new(guard),
-                },
-            );
-        }
-
-        let channel = RunChannel {
-            link: Arc::clone(self),
-            run_number,
-            on_hang,
-            is_cancelled: OnceLock::new(),
-        };
-        (channel, inbox)
-    }
-
     /// Sends a reply to the request with this number.
     pub(super) fn answer(&self, request: u64, message: &Outgoing<'_>, size: AnswerSize) {
         let is_direct = self
@@ -227,17 +169,17 @@ impl Link {
     }
 
     /// Waits until the program has read enough for another large message.
-    pub(super) async fn room(&self) {
-        self.output_buffer.room().await;
+    pub(super) async fn wait_for_room(&self) {
+        self.output_buffer.wait_for_room().await;
         if let Some(output_buffer) = &self.direct_buffer {
-            output_buffer.room().await;
+            output_buffer.wait_for_room().await;
         }
     }
 
     /// Reads the content of a large answer once there is room. Send that answer before the next `await`.
     pub(super) async fn read_large<T>(&self, reading: impl Future<Output = T>) -> T {
         let _permit = self.large_reads.0.acquire().await;
-        self.room().await;
+        self.wait_for_room().await;
         reading.await
     }
 
@@ -251,10 +193,10 @@ impl Link {
     }
 
     /// Records how the program has ended, unless that is known already, and closes the inboxes of all runs.
-    pub(super) fn end(&self, how: String) {
+    pub(super) fn note_ended(&self, how: String) {
         let _has_ended = self.ending.set(how);
         self.stop_taking_jobs();
-        self.runs.lock().open.clear();
+        self.close_runs();
     }
 
     /// Closes Esker's side, which tells the program to exit.
@@ -273,26 +215,29 @@ impl Link {
     }
 
     /// Reads until the program closes its side. Messages go to their runs, and requests to `requests`.
-    pub(super) async fn read(&self, input: impl AsyncRead + Unpin, requests: mpsc::Sender<Incoming>) {
+    pub(super) async fn read(&self, input: impl AsyncRead + Unpin, requests: mpsc::Sender<RequestLine>) {
         let mut input = BufReader::with_capacity(1 << 16, input);
         let mut line = Vec::new();
 
         while let Ok(true) = read_line(&mut input, &mut line).await {
-            match split_tag(&line) {
-                Some((RUN_TAG_PREFIX, run_number, body)) => self.deliver(run_number, parse(&line, body)),
-                Some((letter @ (REQUEST_TAG_PREFIX | DIRECT_TAG_PREFIX), tag, body)) => {
-                    match parse(&line, body) {
+            match TaggedLine::split(&line) {
+                Some(tagged) if tagged.letter == RUN_TAG_PREFIX => {
+                    self.deliver(tagged.number, tagged.parse())
+                }
+                Some(tagged) if matches!(tagged.letter, REQUEST_TAG_PREFIX | DIRECT_TAG_PREFIX) => {
+                    let tag = tagged.number;
+                    match tagged.parse() {
                         // Handle `retire` immediately, so that this process gets no further job.
                         Ok(Request::Retire {}) => {
                             self.stop_taking_jobs();
                             self.is_retiring.cancel();
                         }
                         request => {
-                            if letter == DIRECT_TAG_PREFIX {
+                            if tagged.letter == DIRECT_TAG_PREFIX {
                                 *self.next_direct_request.lock() = Some(tag);
                             }
                             let charge = self.backlog.add(line.len());
-                            drop(requests.send(Incoming { tag, request, charge }).await);
+                            drop(requests.send(RequestLine { tag, request, charge }).await);
                         }
                     }
                 }
@@ -317,128 +262,6 @@ impl Link {
             output_buffer.write(output, &self.is_closed).await;
         }
     }
-
-    /// Passes a message to the inbox of its run, and closes the run after its last message.
-    fn deliver(&self, run_number: u64, message: Parsed<RunMessage>) {
-        let is_end = message.as_ref().is_ok_and(RunMessage::is_end);
-
-        let mut runs = self.runs.lock();
-        if let Some(OpenRun { inbox, .. }) = runs.open.get(&run_number) {
-            let _cancelled = inbox.send(message);
-        }
-        if is_end {
-            runs.open.remove(&run_number);
-        }
-    }
-
-    /// Handles a line without a valid tag. If exactly one run is open, the line fails that run. Otherwise it is logged.
-    fn report_untagged(&self, line: &[u8]) {
-        let start = printable(String::from_utf8_lossy(&line[..line.len().min(80)]).trim_end());
-        let only_run = Some(self.runs.lock())
-            .filter(|runs| runs.open.len() == 1)
-            .and_then(|runs| runs.open.keys().next().copied());
-
-        match only_run {
-            Some(run_number) => self.deliver(run_number, Err(format!("the line has no tag: {start}"))),
-            None => tracing::warn!(start, "a program has sent a line without a tag"),
-        }
-    }
-}
-
-/// One run on a link.
-pub(super) struct RunChannel {
-    pub(super) link: Arc<Link>,
-    pub(super) run_number: u64,
-    on_hang: OnHang,
-    /// Set by the first `cancel`, so that the message is sent only once.
-    is_cancelled: OnceLock<()>,
-}
-
-impl RunChannel {
-    pub(super) fn tag(run_number: u64) -> String {
-        format!("{RUN_TAG_PREFIX}{run_number}")
-    }
-
-    pub(super) fn send(&self, message: &Outgoing<'_>) {
-        self.link
-            .output_buffer
-            .push(RUN_TAG_PREFIX, self.run_number, message, None);
-    }
-
-    /// Ends a run that the program has not heard of.
-    pub(super) fn discard(self) {
-        self.link.runs.lock().open.remove(&self.run_number);
-    }
-
-    /// Cancels the run, unless the program has ended it.
-    pub(super) fn cancel(&self, reason: impl FnOnce() -> CancelReason) {
-        let link = Arc::clone(&self.link);
-        let run_number = self.run_number;
-        let is_open = move |link: &Link| link.runs.lock().open.contains_key(&run_number);
-
-        if is_open(&link) && self.is_cancelled.set(()).is_ok() {
-            self.send(&Outgoing::Cancel { reason: reason() });
-            if self.on_hang == OnHang::Wait {
-                return;
-            }
-
-            tokio::spawn(async move {
-                tokio::time::sleep(CANCEL_TIMEOUT).await;
-                if is_open(&link) {
-                    link.is_stuck.cancel();
-                }
-            });
-        }
-    }
-}
-
-/// Reads a line. Of an oversized line, it keeps just enough to exceed the limit. Returns `false` at the end of the
-/// input, and ignores an incomplete last line.
-async fn read_line(input: &mut (impl AsyncBufRead + Unpin), line: &mut Vec<u8>) -> io::Result<bool> {
-    loop {
-        let kept = line.len();
-        if input
-            .take(MAX_LINE_BYTES as u64 + 1)
-            .read_until(b'\n', line)
-            .await?
-            == 0
-        {
-            return Ok(false);
-        }
-
-        let is_complete = line.pop_if(|last| *last == b'\n').is_some();
-        // The line was already too long, so discard this further piece of it.
-        if kept > MAX_LINE_BYTES {
-            line.truncate(kept);
-        }
-        if is_complete {
-            return Ok(true);
-        }
-    }
-}
-
-/// Returns the letter and the number of a line's tag, and the message after it.
-fn split_tag(line: &[u8]) -> Option<(char, u64, &[u8])> {
-    // A tag is a letter and at most 20 digits, so the search can end early.
-    let space = line.iter().take(32).position(|byte| *byte == b' ')?;
-    let (letter, number) = line[..space].split_first()?;
-    Some((
-        char::from(*letter),
-        str::from_utf8(number).ok()?.parse().ok()?,
-        &line[space + 1..],
-    ))
-}
-
-/// Parses `body`, the part of `line` after the tag. The size limit applies to the whole line.
-fn parse<T: serde::de::DeserializeOwned>(line: &[u8], body: &[u8]) -> Parsed<T> {
-    if line.len() > MAX_LINE_BYTES {
-        return Err(format!("the message is larger than {} MiB", MAX_LINE_BYTES >> 20));
-    }
-
-    serde_json::from_slice(body).map_err(|error| {
-        let reason: String = error.to_string().chars().take(500).collect();
-        format!("the message is malformed: {reason}")
-    })
 }
 
 #[cfg(test)]
@@ -521,7 +344,7 @@ mod tests {
         let link = Link::default();
         let text = "x".repeat(MAX_UNSENT_BYTES / 4);
         let reader = async |tag| {
-            link.room().await;
+            link.wait_for_room().await;
             link.answer(tag, &Outgoing::Error { text: text.clone() }, AnswerSize::Large);
             link.output_buffer.unsent_bytes() / text.len()
         };

@@ -104,7 +104,7 @@ impl<'a> Process<'a> {
                     Launch::Parent => serve_parent(&session, hello_sender, shutdown).await,
                 };
                 if let Err(error) = served {
-                    link.end(error.to_string());
+                    link.note_ended(error.to_string());
                 }
             })),
         };
@@ -145,7 +145,7 @@ impl<'a> Process<'a> {
 
 impl Drop for Process<'_> {
     fn drop(&mut self) {
-        self.link.end("it was killed".to_owned());
+        self.link.note_ended("it was killed".to_owned());
     }
 }
 
@@ -200,7 +200,7 @@ async fn serve_child(
         Ok(status) => status,
         Err(_) => program.stop(Duration::ZERO).await,
     };
-    link.end(status.map_or_else(|error| error.to_string(), |status| status.to_string()));
+    link.note_ended(status.map_or_else(|error| error.to_string(), |status| status.to_string()));
 
     if let Some(cleanup) = cleanup {
         cleanup.await;
@@ -249,7 +249,7 @@ async fn serve_parent(
 
     let stopping = async {
         shutdown.cancelled().await;
-        session.link.end("the worker has stopped".to_owned());
+        session.link.note_ended("the worker has stopped".to_owned());
         // Ending the link makes `serve` finish. This sleep only limits the wait for that.
         tokio::time::sleep(EXIT_TIMEOUT).await;
     };

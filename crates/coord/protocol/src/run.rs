@@ -60,7 +60,7 @@ impl Forwarder<'_> {
         program: &Arc<Link>,
     ) -> Result<(), JobError> {
         // The link holds the slot, and a guard against the program's retirement, until the run has ended.
-        let (channel, mut inbox) = program.open((Remote::slot(job), program.keep_in_use()), self.on_hang);
+        let (channel, mut inbox) = program.open_run((Remote::slot(job), program.keep_in_use()), self.on_hang);
         let observer = self
             .reports
             .map(|reports| RunObserver::attach(job, &channel, reports));

@@ -28,7 +28,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    link::{AnswerSize, Incoming, Link, Parsed},
+    link::{AnswerSize, Link, Parsed, RequestLine},
     messages::{Hello, Json, Outgoing, Request, to_json},
 };
 
@@ -137,7 +137,7 @@ impl Session<'_> {
     ) {
         let answering = async {
             let cleanup = self.take_requests(input, hello_sender).await;
-            self.link.end("it has closed its connection".to_owned());
+            self.link.note_ended("it has closed its connection".to_owned());
             cleanup.await;
             self.link.close();
         };
@@ -174,7 +174,7 @@ impl Session<'_> {
 
         loop {
             has_one_request.set(close_tokens.len() == 1 && requests.is_empty());
-            let Incoming { tag, request, charge } = tokio::select! {
+            let RequestLine { tag, request, charge } = tokio::select! {
                 // The input has ended. The loop goes on until it has taken the requests that are still queued.
                 () = &mut lines, if is_reading => {
                     is_reading = false;

@@ -186,7 +186,7 @@ impl Read {
         let Some(Ok(Some(Ok(first)))) = closed.run_until_cancelled(waiting).await else {
             return read_alone().await;
         };
-        link.room().await;
+        link.wait_for_room().await;
 
         let limit = usize::try_from(self.limit).unwrap_or(0);
         let page = iter::once(first).chain(iter::from_fn(|| next_buffered(&mut receiver)));
@@ -274,7 +274,7 @@ impl Session<'_> {
         while let Some(wake) = closed.run_until_cancelled(wakes.recv()).await {
             wake.context("the store was closed")?;
             // Wakes coalesce while this waits.
-            self.link.room().await;
+            self.link.wait_for_room().await;
             self.reply(tag, Ok(to_json(&true)));
         }
         Ok(to_json(&()))
@@ -286,7 +286,7 @@ impl Session<'_> {
 async fn next_batch(receiver: &mut EventReceiver, link: &Link) -> anyhow::Result<Json> {
     let missed_before = receiver.missed();
     let first = next_event(receiver).await?;
-    link.room().await;
+    link.wait_for_room().await;
 
     let mut bytes = first.payload.as_bytes().len();
     let mut events = vec![first];

@@ -274,7 +274,7 @@ impl Supervisor<'_> {
 
         let handler = async |job: &Attempt| {
             if let Some(reports) = reports {
-                reports.room().await;
+                reports.wait_for_room().await;
             }
             let spec = specs[job.queue.as_str()];
             let forward = async |link: &Arc<Link>| {

@@ -20,15 +20,15 @@ pub(super) const MAX_UNSENT_BYTES: usize = 4 << 20;
 
 #[derive(Default)]
 pub(super) struct WriteBuffer {
-    unsent: Mutex<Unsent>,
+    unsent: Mutex<UnsentLines>,
     /// Wakes `write` when a line was added.
     has_unsent: Notify,
-    /// Wakes the callers of `room` when `unsent` was emptied.
+    /// Wakes the callers of `wait_for_room` when `unsent` was emptied.
     has_room: Notify,
 }
 
 #[derive(Default)]
-struct Unsent {
+struct UnsentLines {
     lines: Vec<u8>,
     charges: Vec<BacklogEntry>,
 }
@@ -42,7 +42,7 @@ impl WriteBuffer {
         message: &Outgoing<'_>,
         backlog: Option<&RequestBacklog>,
     ) {
-        let Unsent { lines, charges } = &mut *self.unsent.lock();
+        let UnsentLines { lines, charges } = &mut *self.unsent.lock();
         let start = lines.len();
         write!(lines, "{letter}{number} ").expect("a vector takes all bytes");
         serde_json::to_writer(&mut *lines, message).expect("messages are JSON");
@@ -68,7 +68,7 @@ impl WriteBuffer {
     }
 
     /// Waits until the program has read enough for another large message.
-    pub(super) async fn room(&self) {
+    pub(super) async fn wait_for_room(&self) {
         loop {
             let emptied = self.has_room.notified();
             if self.unsent_bytes() < MAX_UNSENT_BYTES {
