@@ -14,7 +14,7 @@
 //!
 //! | part | modules |
 //! |---|---|
-//! | the connection | `link`, `backlog`, `write_buffer`, `messages`, `options`, `stdio` |
+//! | the connection | `link`, `backlog`, `write_buffer`, `messages`, `options`, `stdio`, `connect` |
 //! | requests | `session`, `requests`, and by topic `enqueue`, `managing`, `schedules`, `status`, `streams`, `consumer_requests`, `locks`, `setup` |
 //! | runs | `run` for jobs, `consumers` for batches, `failures` for the reports of both |
 //! | `esker worker` | `supervisor`, `process_pool`, `process`, `filter` |
@@ -25,6 +25,7 @@
 )]
 
 mod backlog;
+mod connect;
 mod consumer_requests;
 mod consumers;
 mod enqueue;
@@ -54,7 +55,7 @@ mod streams;
 mod supervisor;
 mod write_buffer;
 
-pub use crate::session::serve;
+pub use crate::connect::serve;
 #[cfg(unix)]
 pub use crate::{filter::QueueFilter, process::Launch, supervisor::Supervisor};
 

@@ -7,7 +7,7 @@
 //!
 //! Two commands serve programs:
 //!
-//! - `esker connect` serves the program that has started it, and needs no greeting. It calls [`serve`].
+//! - `esker connect` serves the program that has started it, and needs no greeting. It is in `connect.rs`.
 //! - `esker worker` serves programs that run jobs, and that it has started or that have started it. Such a program must
 //!   first send `hello`, which says what it can run. The worker handles that request, and this module the rest.
 
@@ -15,11 +15,7 @@ use std::{cell::Cell, collections::HashMap, pin::pin, rc::Rc, sync::Arc, time::D
 
 use esker_coord_runtime::{Clock, Store};
 use esker_db_api::allow_blocking;
-use futures_util::{
-    StreamExt as _,
-    future::{Either, LocalBoxFuture},
-    stream::FuturesUnordered,
-};
+use futures_util::{StreamExt as _, future::Either, stream::FuturesUnordered};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::{Notify, mpsc, oneshot},
@@ -53,8 +49,8 @@ pub(crate) struct Session<'a> {
 }
 
 impl Request {
-    /// Returns `true` if the request may stay open until the program sends another line, so that it must not keep Esker
-    /// from reading. Such a request holds only names.
+    /// Returns `true` if the request may stay open until the program sends another line, so that its charge to the
+    /// link's backlog must not keep Esker from reading. Such a request holds only names.
     fn awaits_program(&self) -> bool {
         matches!(
             self,
@@ -93,38 +89,44 @@ impl Request {
     }
 }
 
-/// Serves a program on standard input and output until it closes its side. `clock` is the store's clock, if a test
-/// moves it.
-#[inline(never)]
-pub fn serve<'a>(store: &'a Store, clock: Option<&'a Clock>) -> LocalBoxFuture<'a, ()> {
-    Box::pin(async move {
-        let session = |link| Session {
-            store,
-            link,
-            clock,
-            has_own_thread: true,
-        };
+/// The open requests of a program, by their tags.
+#[derive(Default)]
+struct OpenRequests {
+    /// Each has a token, which `close` cancels.
+    close_tokens: HashMap<u64, CancellationToken>,
+    /// A subscription also has a signal for `more`.
+    subscriptions: HashMap<u64, Arc<Notify>>,
+}
 
-        // Non-blocking pipes and sockets need no threads of their own. Dropping `_restore` makes them blocking again.
-        #[cfg(unix)]
-        let direct_link = Arc::new(Link::with_direct_answers());
-        let link = Arc::new(Link::default());
-        #[cfg(unix)]
-        if super::stdio::can_be_nonblocking()
-            && let Ok((input, output, _restore)) = super::stdio::nonblocking()
-        {
-            return match super::stdio::reverse_of_input() {
-                Some(direct_output) => {
-                    let session = session(&direct_link);
-                    tokio::join!(biased; session.serve(input, output, None), direct_link.write_direct(direct_output));
-                }
-                None => session(&link).serve(input, output, None).await,
-            };
+impl OpenRequests {
+    /// Returns the request, or why it is refused.
+    fn admit(&self, tag: u64, request: Request) -> Parsed<Request> {
+        let subscriptions = self.subscriptions.len();
+        let others = self.close_tokens.len() - subscriptions;
+        match request {
+            // These belong to an open request.
+            Request::Close {} | Request::More {} => Ok(request),
+            _ if self.close_tokens.contains_key(&tag) => Err("this request is open already".to_owned()),
+            Request::Subscribe(_) => (subscriptions < MAX_SUBSCRIPTIONS)
+                .then_some(request)
+                .ok_or_else(|| format!("{MAX_SUBSCRIPTIONS} subscriptions are open")),
+            _ => (others < MAX_REQUESTS)
+                .then_some(request)
+                .ok_or_else(|| format!("{MAX_REQUESTS} requests are open")),
         }
-        session(&link)
-            .serve(tokio::io::stdin(), tokio::io::stdout(), None)
-            .await;
-    })
+    }
+
+    fn remove(&mut self, tag: u64) {
+        self.close_tokens.remove(&tag);
+        self.subscriptions.remove(&tag);
+    }
+}
+
+fn parse_hello(tag: u64, first_request: Parsed<Request>) -> Parsed<Hello> {
+    match first_request? {
+        Request::Hello(body) => Hello::parse(tag, &body),
+        _ => Err("its first request is not `hello`".to_owned()),
+    }
 }
 
 impl Session<'_> {
@@ -157,10 +159,8 @@ impl Session<'_> {
     ) -> impl Future<Output = ()> {
         let (sender, mut requests) = mpsc::channel(64);
         // Each future resolves to its request's tag after its last reply.
-        let mut open_requests = FuturesUnordered::new();
-        // Each open request has a token, which `close` cancels. A subscription also has a signal for `more`.
-        let mut close_tokens = HashMap::<u64, CancellationToken>::new();
-        let mut subscriptions = HashMap::<u64, Arc<Notify>>::new();
+        let mut replying = FuturesUnordered::new();
+        let mut open = OpenRequests::default();
 
         let mut lines = pin!(async {
             tokio::select! {
@@ -169,11 +169,12 @@ impl Session<'_> {
             }
         });
         let mut is_reading = true;
-        // With one open request, nothing else needs the thread: no other lock is renewed, and no reader waits.
+        // A short write may block the thread while it is the only open request, because nothing else needs the thread
+        // then: no other lock is renewed, and no reader waits.
         let has_one_request = Rc::new(Cell::new(false));
 
         loop {
-            has_one_request.set(close_tokens.len() == 1 && requests.is_empty());
+            has_one_request.set(open.close_tokens.len() == 1 && requests.is_empty());
             let RequestLine { tag, request, charge } = tokio::select! {
                 // The input has ended. The loop goes on until it has taken the requests that are still queued.
                 () = &mut lines, if is_reading => {
@@ -181,9 +182,8 @@ impl Session<'_> {
                     requests.close();
                     continue;
                 }
-                Some(tag) = open_requests.next() => {
-                    close_tokens.remove(&tag);
-                    subscriptions.remove(&tag);
+                Some(tag) = replying.next() => {
+                    open.remove(tag);
                     continue;
                 }
                 request = requests.recv() => match request {
@@ -193,48 +193,33 @@ impl Session<'_> {
             };
 
             if let Some(hello_sender) = hello_sender.take() {
-                let _stopped = hello_sender.send(request.and_then(|request| match request {
-                    Request::Hello(body) => Hello::parse(tag, &body),
-                    _ => Err("its first request is not `hello`".to_owned()),
-                }));
+                let _stopped = hello_sender.send(parse_hello(tag, request));
                 continue;
             }
 
-            match request {
-                Ok(Request::Close {}) => match close_tokens.get(&tag) {
+            match request.and_then(|request| open.admit(tag, request)) {
+                Ok(Request::Close {}) => match open.close_tokens.get(&tag) {
                     Some(closed) => closed.cancel(),
-                    // The request has just ended, and its last answer has taken the usual way.
+                    // The request has just ended, and its last answer was not direct, so the program's thread still waits.
                     None if self.link.awaits_direct_answer(tag) => self.reply(tag, Ok(to_json(&()))),
                     None => {}
                 },
-                Ok(Request::More {}) => subscriptions.get(&tag).map_or((), |more| more.notify_one()),
-                Ok(_) if close_tokens.contains_key(&tag) => {
-                    self.reply(tag, Err(anyhow::anyhow!("this request is open already")));
-                }
-                Ok(Request::Subscribe(_)) if subscriptions.len() == MAX_SUBSCRIPTIONS => {
-                    self.reply(
-                        tag,
-                        Err(anyhow::anyhow!("{MAX_SUBSCRIPTIONS} subscriptions are open")),
-                    );
-                }
+                Ok(Request::More {}) => open.subscriptions.get(&tag).map_or((), |more| more.notify_one()),
                 Ok(Request::Subscribe(request)) => {
-                    let closed = close_tokens.entry(tag).or_default().clone();
-                    let more = Arc::clone(subscriptions.entry(tag).or_default());
-                    open_requests.push(Either::Left(async move {
+                    let closed = open.close_tokens.entry(tag).or_default().clone();
+                    let more = Arc::clone(open.subscriptions.entry(tag).or_default());
+                    replying.push(Either::Left(async move {
                         self.reply(tag, self.subscribe(tag, &request, &more, &closed).await);
                         tag
                     }));
                 }
-                Ok(_) if close_tokens.len() - subscriptions.len() == MAX_REQUESTS => {
-                    self.reply(tag, Err(anyhow::anyhow!("{MAX_REQUESTS} requests are open")));
-                }
                 Ok(request) => {
-                    let closed = close_tokens.entry(tag).or_default().clone();
+                    let closed = open.close_tokens.entry(tag).or_default().clone();
                     let charge = (!request.awaits_program()).then_some(charge);
                     let is_short = self.has_own_thread && request.is_short_write();
                     let has_one_request = Rc::clone(&has_one_request);
                     // This future is large, and would otherwise set the size of each subscription.
-                    open_requests.push(Either::Right(Box::pin(async move {
+                    replying.push(Either::Right(Box::pin(async move {
                         let may_block = || is_short && has_one_request.get();
                         allow_blocking(may_block, pin!(self.answer(tag, request, &closed))).await;
                         drop(charge);
@@ -247,17 +232,17 @@ impl Session<'_> {
 
         // No more requests arrive, so close the open ones. `count` polls them all to their end.
         has_one_request.set(false);
-        close_tokens.values().for_each(CancellationToken::cancel);
-        async move { drop(timeout(CLEANUP_TIMEOUT, open_requests.count()).await) }
+        open.close_tokens.values().for_each(CancellationToken::cancel);
+        async move { drop(timeout(CLEANUP_TIMEOUT, replying.count()).await) }
     }
 
     /// Carries out a request, and sends its last reply.
     async fn answer(&self, tag: u64, request: Request, closed: &CancellationToken) {
         let is_large = request.has_large_answer();
-        // A `read` may wait for events, and takes its turn only afterwards.
-        let takes_turn = is_large && !request.awaits_program();
+        // A `read` may wait for events, and waits for room on the link only afterwards.
+        let waits_for_room = is_large && !request.awaits_program();
         let handling = pin!(self.handle(tag, request, closed));
-        let result = if takes_turn {
+        let result = if waits_for_room {
             self.link.read_large(handling).await
         } else {
             handling.await
