@@ -1,31 +1,32 @@
 //! Passes a consumer's batches to a program (WORK-60).
 //!
 //! A batch is sent as if it were a job, so the package runs it with the same middleware, timeouts and error hooks. The
-//! runtime's [`Consumer`] drives the [`BatchForwarder`]: it holds the consumer's lock, retries a failed batch, and
+//! runtime's `Consumer` drives the [`BatchForwarder`]: it holds the consumer's lock, retries a failed batch, and
 //! narrows it down to the failing event. After `JobError::release`, it retries the batch without counting a failure.
 //!
 //! The batches of one consumer do not overlap in a worker: a batch waits until the program has ended a cancelled run,
 //! for at most [`CANCELLED_RUN_TIMEOUT`].
 
+mod spec;
+
 use std::{cell::Cell, future::pending, sync::Arc, time::Duration};
 
-use anyhow::Context as _;
 use esker_coord_runtime::{
-    BatchHandler, Consumer, ConsumerFailure, ConsumerOptions, DEFAULT_BATCH_TIMEOUT, EventBatch, JobError,
-    Store, last_error::TIMED_OUT,
+    BatchHandler, ConsumerFailure, DEFAULT_BATCH_TIMEOUT, EventBatch, JobError, last_error::TIMED_OUT,
 };
-use esker_support::text::printable;
-use serde::{Deserialize, Serialize};
-use tokio::{sync::mpsc, time::timeout};
+use serde::Serialize;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::{
     failures::{FailedBatch, ReportSender, ReportedCause, RunOrigin},
-    link::{Link, OnHang, Parsed, RunChannel},
+    link::{Inbox, Link, OnHang, RunChannel},
     messages::{CancelReason, Keys, Outgoing, RunMessage, to_json},
     options::{QueueSpec, duration},
     streams::Event,
 };
+
+pub(super) use self::spec::{ConsumerSpec, consumers_of};
 
 /// How long Esker waits, after a handler's timeout, for the program to send the handler's stack trace.
 const STACK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -33,61 +34,6 @@ const STACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest wait for the end of a cancelled run. Esker kills the run's process sooner, unless it is the app's own
 /// process or runs jobs on threads.
 const CANCELLED_RUN_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Receives the messages of one run, or the reason why one could not be parsed. It closes when the run ends.
-type Inbox = mpsc::UnboundedReceiver<Parsed<RunMessage>>;
-
-/// The settings of a consumer. A program declares a consumer as a [`QueueSpec`] that has these in its field `consumer`.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct ConsumerSpec {
-    stream: String,
-    name: String,
-    batch_size: Option<usize>,
-    /// The seconds after which the consumer's lock expires unless it is renewed.
-    ttl: Option<f64>,
-    version: Option<i64>,
-    start: Option<Start>,
-}
-
-/// Where a consumer begins that does not exist yet.
-#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum Start {
-    Oldest,
-    Newest,
-}
-
-/// Returns the consumers among a program's queues.
-pub(super) fn consumers_of<'s>(
-    store: &Store,
-    specs: impl IntoIterator<Item = &'s QueueSpec>,
-) -> anyhow::Result<Vec<(&'s QueueSpec, Consumer)>> {
-    let mut consumers = Vec::new();
-    for spec in specs {
-        let Some(consumer) = &spec.consumer else { continue };
-
-        let mut options = ConsumerOptions::default();
-        options = consumer
-            .batch_size
-            .map_or(options, |size| options.batch_size(size));
-        options = consumer.ttl.map_or(options, |ttl| options.ttl(duration(ttl)));
-        options = consumer
-            .version
-            .map_or(options, |version| options.version(version));
-        if consumer.start == Some(Start::Newest) {
-            options = options.start_at_newest();
-        }
-        options = spec
-            .timeout
-            .map_or(options, |seconds| options.timeout(duration(seconds)));
-
-        let consumer = Consumer::new(store, &consumer.stream, &consumer.name, options)
-            .with_context(|| format!("cannot set up the consumer `{}`", printable(&spec.name)))?;
-        consumers.push((spec, consumer));
-    }
-    Ok(consumers)
-}
 
 /// The payload of a batch's job.
 #[derive(Serialize)]
@@ -109,11 +55,13 @@ pub(super) struct BatchForwarder<'a, F> {
     on_hang: OnHang,
     /// Cancelled when the worker begins to stop.
     stop: CancellationToken,
-    /// It closes when the program has ended that run.
+    /// The inbox of the previous run, which closes when the program has ended that run.
     previous_inbox: Cell<Option<Inbox>>,
+    /// What `handle` knows about its failure, for the call of `report` that follows.
     previous_failure: Cell<Option<FailedBatch>>,
-    /// The next batch waits for the report of a crash, because it may also kill the process that has this report.
-    crash_is_reported: Cell<Option<CancellationToken>>,
+    /// Cancelled once the report of a crash is delivered or logged. The next batch waits for that, because it may also
+    /// kill the process that has this report.
+    pending_crash_report: Cell<Option<CancellationToken>>,
 }
 
 impl<'a, F: AsyncFn() -> Arc<Link>> BatchForwarder<'a, F> {
@@ -132,7 +80,7 @@ impl<'a, F: AsyncFn() -> Arc<Link>> BatchForwarder<'a, F> {
             stop,
             previous_inbox: Cell::new(None),
             previous_failure: Cell::new(None),
-            crash_is_reported: Cell::new(None),
+            pending_crash_report: Cell::new(None),
         }
     }
 
@@ -147,6 +95,19 @@ impl<'a, F: AsyncFn() -> Arc<Link>> BatchForwarder<'a, F> {
         while let Some(inbox) = &mut guard.receiver
             && inbox.recv().await.is_some()
         {}
+    }
+
+    /// Waits until the previous batch is out of the way, and a process can take the next.
+    async fn wait_for_program(&self) -> Arc<Link> {
+        // If the previous run hangs, this batch begins anyway.
+        let _hangs = timeout(CANCELLED_RUN_TIMEOUT, self.wait_for_previous_run()).await;
+        if let Some(is_reported) = self.pending_crash_report.take() {
+            is_reported.cancelled().await;
+        }
+        if let Some(reports) = self.reports {
+            reports.wait_for_room().await;
+        }
+        (self.next_program)().await
     }
 
     /// Sends a batch to the program as a job.
@@ -187,32 +148,21 @@ impl<F: AsyncFn() -> Arc<Link>> BatchHandler for BatchForwarder<'_, F> {
     async fn handle(&self, batch: EventBatch) -> Result<(), JobError> {
         self.previous_failure.set(None);
 
-        let ready = async {
-            // If the previous run hangs, this batch begins anyway.
-            let _hangs = timeout(CANCELLED_RUN_TIMEOUT, self.wait_for_previous_run()).await;
-            if let Some(is_reported) = self.crash_is_reported.take() {
-                is_reported.cancelled().await;
-            }
-            if let Some(reports) = self.reports {
-                reports.wait_for_room().await;
-            }
-            (self.next_program)().await
-        };
         let program = self
             .stop
-            .run_until_cancelled(ready)
+            .run_until_cancelled(self.wait_for_program())
             .await
             .ok_or_else(JobError::release)?;
 
         let mut run = self.begin_run(&program, &batch);
         let limit = self.spec.timeout.map_or(DEFAULT_BATCH_TIMEOUT, duration);
-        let (cause, error) = match timeout(limit, run.end(&self.stop)).await {
+        let (cause, error) = match timeout(limit, run.wait_for_end(&self.stop)).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(failure)) => failure,
             Err(_) => {
                 run.channel.cancel(|| CancelReason::Timeout);
                 // Keep reading for a moment, because the program may send the stack of the handler.
-                let _goes_on = timeout(STACK_TIMEOUT, run.end(&CancellationToken::new())).await;
+                let _goes_on = timeout(STACK_TIMEOUT, run.wait_for_end(&CancellationToken::new())).await;
                 (ReportedCause::Timeout, JobError::retry(TIMED_OUT))
             }
         };
@@ -235,7 +185,7 @@ impl<F: AsyncFn() -> Arc<Link>> BatchHandler for BatchForwarder<'_, F> {
             stack: None,
             origin: None,
         });
-        self.crash_is_reported
+        self.pending_crash_report
             .set(run.report(&self.spec.name, failure, self.reports));
     }
 }
@@ -263,7 +213,7 @@ struct BatchRun<'a> {
 impl BatchRun<'_> {
     /// Waits for the message that ends the run. If `stop` is cancelled meanwhile, tells the program that the worker is
     /// stopping, and keeps waiting.
-    async fn end(&mut self, stop: &CancellationToken) -> Result<(), (ReportedCause, JobError)> {
+    async fn wait_for_end(&mut self, stop: &CancellationToken) -> Result<(), (ReportedCause, JobError)> {
         let Self {
             channel,
             inbox,

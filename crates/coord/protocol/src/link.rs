@@ -32,7 +32,7 @@ use super::{
     write_buffer::WriteBuffer,
 };
 
-pub(super) use self::runs::{OnHang, RunChannel};
+pub(super) use self::runs::{Inbox, OnHang, RunChannel};
 
 /// The most large answers that are read from the store at a time.
 const MAX_LARGE_READS: usize = 8;

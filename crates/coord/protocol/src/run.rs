@@ -1,20 +1,20 @@
 //! Forwards a job to a handler in another process, and carries out that handler's requests (WORK-03).
 //!
 //! For the runtime, [`Forwarder::forward`] is the job's handler. It sends the job to the program, and then handles the
-//! program's messages until one ends the run. `run/calls.rs` answers the calls among them.
+//! program's messages until one ends the run. `run/calls.rs` answers the calls among them, and `run/ending.rs` turns
+//! the last one into an error.
 //!
 //! The runtime's sequencer cannot see into another process, so this file tells it through [`Remote`] when the program
-//! is busy.
+//! is busy. Meanwhile no call gets its answer, and the job does not sleep.
 //!
 //! Invariants:
 //!
 //! - The program counts as busy from each call or answer until it says `idle` and has seen every answer.
 //! - `forward` returns only after the program has ended the run, or the process is gone.
 //! - A message that breaks the protocol fails its own job, and no other.
-//!
-//! The `note_*` methods collect the details for the report of a failed run.
 
 mod calls;
+mod ending;
 
 use std::{
     cell::{Cell, RefCell},
@@ -24,24 +24,19 @@ use std::{
     task::{Context, Poll},
 };
 
-use esker_coord_runtime::{Attempt, JobError, Store};
-use esker_coord_runtime::{LockHold, Remote, ResultWait, StepOutcome, decline};
+use esker_coord_runtime::{Attempt, JobError, LockHold, Remote, ResultWait, StepOutcome, Store};
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
-
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 use super::{
-    failures::{ReportSender, ReportedCause, RunObserver},
-    link::{Link, OnHang, Parsed, RunChannel},
-    messages::{CancelReason, Keys, Outgoing, RunMessage, json_of},
+    failures::{ReportSender, RunObserver},
+    link::{Inbox, Link, OnHang, RunChannel},
+    messages::{Json, Keys, Outgoing, RunMessage, json_of},
     options::{QueueSpec, ceil_seconds, duration},
 };
 
 /// The most calls that one run may have open. Each poll goes through all of them.
 const MAX_CALLS: usize = 1000;
-
-/// The start of the error of a job whose process has died.
-const PROCESS_ENDED: &str = "the worker's process ended";
 
 /// Gives jobs to programs.
 pub(super) struct Forwarder<'a> {
@@ -70,22 +65,7 @@ impl Forwarder<'_> {
         };
 
         let mut remote = Remote::new(job);
-        channel.send(&Outgoing::Job {
-            id: job.id,
-            queue: job.queue.as_str(),
-            token: remote.token().to_string(),
-            attempt: job.attempts,
-            max_attempts: job.options.max_attempts,
-            created_at: job.created_at,
-            boundary: job.boundary,
-            trace_context: job.trace_context.clone(),
-            keys: Keys {
-                tenant: job.tenant.as_deref(),
-                serial_key: job.serial_key.as_deref(),
-                unique_key: job.unique_key.as_deref(),
-            },
-            payload,
-        });
+        channel.send(&job_message(job, remote.token(), payload));
 
         let run = ForwardedRun {
             store: self.store,
@@ -102,41 +82,8 @@ impl Forwarder<'_> {
             job.set_strict_replay(is_strict);
         }
 
-        // Serve the program until it ends the run, a call fails, or the job is cancelled.
-        let ended = {
-            let mut calls = Calls::new();
-            // Resolves when the job is cancelled. Until then, it tells the program if the worker begins to stop.
-            let mut cancelled = Box::pin(async {
-                let stopping = async {
-                    job.stopping().cancelled().await;
-                    run.channel.send(&Outgoing::Stopping {});
-                    pending::<()>().await;
-                };
-                job.cancellation().run_until_cancelled(stopping).await;
-            });
-            poll_fn(|cx| {
-                // Waiting for a message or for cancellation must not keep the job awake, so both use a waker
-                // that the sequencer does not count.
-                let waker = remote.waker(cx);
-                let mut passive = Context::from_waker(&waker);
-                if cancelled.poll_unpin(&mut passive).is_ready() {
-                    return Poll::Ready(Err(JobError::release()));
-                }
-                let polled = run.poll(&mut calls, &mut inbox, &mut passive, cx);
-                remote.set_busy(run.is_busy.get() && polled.is_pending(), cx);
-                polled
-            })
-            .await
-        };
-
-        // Cancel the run unless it has ended, and wait until its inbox closes. The job must not run again while the
-        // program still works on it.
-        run.cancel();
-        while let Some(message) = inbox.recv().await {
-            if let Ok(RunMessage::Stuck { stack }) = message {
-                run.note_stack(&stack);
-            }
-        }
+        let ended = run.serve(&mut remote, &mut inbox).await;
+        run.cancel_and_wait(&mut inbox).await;
 
         match ended? {
             RunMessage::Done { result, result_error } => {
@@ -145,14 +92,47 @@ impl Forwarder<'_> {
                 }
                 Ok(())
             }
-            end => Err(Box::pin(run.error_of(end)).await),
+            end => Err(Box::pin(run.end_with_error(end)).await),
         }
+    }
+}
+
+/// The message that begins a job's run. `token` identifies its claim.
+fn job_message(job: &Attempt, token: i64, payload: Json) -> Outgoing<'_> {
+    Outgoing::Job {
+        id: job.id,
+        queue: job.queue.as_str(),
+        token: token.to_string(),
+        attempt: job.attempts,
+        max_attempts: job.options.max_attempts,
+        created_at: job.created_at,
+        boundary: job.boundary,
+        trace_context: job.trace_context.clone(),
+        keys: Keys {
+            tenant: job.tenant.as_deref(),
+            serial_key: job.serial_key.as_deref(),
+            unique_key: job.unique_key.as_deref(),
+        },
+        payload,
     }
 }
 
 /// The unanswered calls of a run, by their numbers. They are polled by hand, because the sequencer would mistake a
 /// `FuturesUnordered` for work outside of calls, and would let the job fall asleep later.
 type Calls<'r> = BTreeMap<u64, LocalBoxFuture<'r, Result<(), JobError>>>;
+
+/// Polls every call, and drops those that have finished. Resolves to the first error, which ends the run.
+fn poll_calls(calls: &mut Calls<'_>, cx: &mut Context<'_>) -> Poll<JobError> {
+    let mut failure = None;
+    calls.retain(|_, call| match call.poll_unpin(cx) {
+        Poll::Pending => true,
+        Poll::Ready(result) => {
+            failure = failure.take().or(result.err());
+            false
+        }
+    });
+    failure.map_or(Poll::Pending, Poll::Ready)
+}
 
 /// One attempt of a job, while a program works on it.
 struct ForwardedRun<'a> {
@@ -174,133 +154,52 @@ struct ForwardedRun<'a> {
 }
 
 impl ForwardedRun<'_> {
-    /// Handles new messages and polls the open calls. Resolves to the message that ends the run.
-    ///
-    /// The inbox is polled with `passive`, whose wakes the sequencer does not count as work, and the calls with `cx`.
-    fn poll<'r>(
+    /// Serves the program until it ends the run, a call fails, or the job is cancelled. Returns the run's last message.
+    async fn serve(&self, remote: &mut Remote<'_>, inbox: &mut Inbox) -> Result<RunMessage, JobError> {
+        let mut calls = Calls::new();
+        // Resolves when the job is cancelled. Until then, it tells the program if the worker begins to stop.
+        let mut cancelled = Box::pin(async {
+            let stopping = async {
+                self.job.stopping().cancelled().await;
+                self.channel.send(&Outgoing::Stopping {});
+                pending::<()>().await;
+            };
+            self.job.cancellation().run_until_cancelled(stopping).await;
+        });
+
+        poll_fn(|cx| {
+            // Waiting for a message or for cancellation must not keep the job awake, so both use a waker
+            // that the sequencer does not count.
+            let waker = remote.waker(cx);
+            let mut passive = Context::from_waker(&waker);
+            if cancelled.poll_unpin(&mut passive).is_ready() {
+                return Poll::Ready(Err(JobError::release()));
+            }
+
+            let mut polled = self.poll_inbox(inbox, &mut calls, &mut passive);
+            if polled.is_pending() {
+                polled = poll_calls(&mut calls, cx).map(Err);
+            }
+            remote.set_busy(self.is_busy.get() && polled.is_pending(), cx);
+            polled
+        })
+        .await
+    }
+
+    /// Handles new messages. Resolves to the one that ends the run.
+    fn poll_inbox<'r>(
         &'r self,
+        inbox: &mut Inbox,
         calls: &mut Calls<'r>,
-        inbox: &mut mpsc::UnboundedReceiver<Parsed<RunMessage>>,
-        passive: &mut Context<'_>,
         cx: &mut Context<'_>,
     ) -> Poll<Result<RunMessage, JobError>> {
-        while let Poll::Ready(message) = inbox.poll_recv(passive) {
-            let message = message.ok_or_else(|| self.lost_process())?;
+        while let Poll::Ready(message) = inbox.poll_recv(cx) {
+            let message = message.ok_or_else(|| self.note_lost_process())?;
             if let Some(end) = self.handle_message(message.map_err(protocol_error)?, calls)? {
                 return Poll::Ready(Ok(end));
             }
         }
-
-        // Poll every call, and drop those that have finished. The first error ends the run.
-        let mut failure = None;
-        calls.retain(|_, call| match call.poll_unpin(cx) {
-            Poll::Pending => true,
-            Poll::Ready(result) => {
-                failure = failure.take().or(result.err());
-                false
-            }
-        });
-        failure.map_or(Poll::Pending, |error| Poll::Ready(Err(error)))
-    }
-
-    /// The error of a job whose process has ended during the run.
-    fn lost_process(&self) -> JobError {
-        let link = &self.channel.link;
-        // Esker has killed the process because another job was stuck, so this attempt does not count. But a job that allows
-        // only one attempt must not begin again.
-        if link.is_stuck.is_cancelled() && self.job.options.max_attempts > 1 {
-            return JobError::release();
-        }
-
-        let error = format!("{PROCESS_ENDED}: {}", link.ending().unwrap_or_default());
-        self.note_error(ReportedCause::Crash, &error);
-        Remote::crash(&error)
-    }
-
-    /// Returns the error that a run's last message asks for.
-    async fn error_of(&self, end: RunMessage) -> JobError {
-        let (mut error, step) = match end {
-            RunMessage::Retry {
-                error,
-                delay: None,
-                step,
-            } => (JobError::retry(error), step),
-            RunMessage::Retry {
-                error,
-                delay: Some(delay),
-                step,
-            } => (JobError::retry_in(error, duration(delay)), step),
-            RunMessage::Fail { error, step } => (JobError::fail(error), step),
-            // The program leaves the job to another worker, which uses no attempt for up to `seconds`.
-            RunMessage::Decline {
-                error,
-                seconds,
-                permanent,
-            } => match decline(self.job, &error, ceil_seconds(seconds)) {
-                Some(declined) => {
-                    self.cancel_report();
-                    return declined;
-                }
-                // Workers have declined the job for too long, so this is a failure after all.
-                None if permanent => (JobError::fail(error), None),
-                None => (JobError::retry(error), None),
-            },
-            RunMessage::Snooze { delay } => (JobError::snooze_for(duration(delay)), None),
-            // Only `Release` is left.
-            _ => (JobError::release(), None),
-        };
-
-        if let Some(step) = step {
-            error = Remote::about(error, &step);
-        }
-        let has_failed = error.text().is_some();
-        // If the job dies, this records which steps a redrive must repeat.
-        error = Remote::prepare_redrive(self.job, error).await;
-
-        // Only a failure has a text. If `prepare_redrive` has dropped the text, an earlier redrive also covers this error,
-        // and the job runs again instead of failing (CP-15).
-        if has_failed && error.text().is_none() {
-            self.cancel_report();
-        }
-        if let Some(text) = error.text() {
-            self.note_error(ReportedCause::Handler, text);
-        }
-        error
-    }
-
-    /// Tells the program that the error with which it ended the run is no failure after all, so that it does not keep
-    /// that error for a report.
-    fn cancel_report(&self) {
-        if self.observer.is_some() {
-            self.channel.send(&Outgoing::Cancel {
-                reason: CancelReason::Ended,
-            });
-        }
-    }
-
-    /// Tells the program to end the run, and why. Does nothing if the run has ended.
-    fn cancel(&self) {
-        self.channel.cancel(|| {
-            if Remote::is_asleep(self.job) {
-                CancelReason::Sleep
-            } else if Remote::has_timed_out(self.job) {
-                CancelReason::Timeout
-            } else {
-                CancelReason::Ended
-            }
-        });
-    }
-
-    fn note_error(&self, cause: ReportedCause, error: &str) {
-        if let Some(observer) = &self.observer {
-            observer.note_error(cause, error);
-        }
-    }
-
-    fn note_stack(&self, stack: &str) {
-        if let Some(observer) = &self.observer {
-            observer.note_stack(stack);
-        }
+        Poll::Pending
     }
 
     fn begin_result_wait(&self, queue: String, id: i64) {
@@ -371,7 +270,7 @@ impl ForwardedRun<'_> {
                 calls.remove(&call);
                 self.is_busy.set(true);
             }
-            // A new call. Its future is only stored here, and `poll` drives it.
+            // A new call. Its future is only stored here, and `poll_calls` drives it.
             RunMessage::Step { call, .. }
             | RunMessage::Saved { call, .. }
             | RunMessage::Patched { call, .. }
@@ -401,12 +300,6 @@ impl ForwardedRun<'_> {
             end => return Ok(Some(end)),
         }
         Ok(None)
-    }
-}
-
-impl Drop for ForwardedRun<'_> {
-    fn drop(&mut self) {
-        self.cancel();
     }
 }
 

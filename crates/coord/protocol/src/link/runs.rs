@@ -18,6 +18,9 @@ use crate::messages::{CancelReason, Outgoing, RunMessage};
 /// The time in which a program must end a run that was cancelled.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Receives the messages of one run, or the reason why one could not be parsed. It closes when the run ends.
+pub(crate) type Inbox = mpsc::UnboundedReceiver<Parsed<RunMessage>>;
+
 type InboxSender = mpsc::UnboundedSender<Parsed<RunMessage>>;
 
 #[derive(Default)]
@@ -49,7 +52,7 @@ impl Link {
         self: &Arc<Self>,
         guard: impl Send + 'static,
         on_hang: OnHang,
-    ) -> (RunChannel, mpsc::UnboundedReceiver<Parsed<RunMessage>>) {
+    ) -> (RunChannel, Inbox) {
         let (sender, inbox) = mpsc::unbounded_channel();
 
         let mut runs = self.runs.lock();
