@@ -1,35 +1,28 @@
 //! The requests that publish to streams, read and follow them, and listen to notifications (WORK-05, WORK-50).
 
+mod read;
+
 use std::{iter, time::Duration};
 
 use anyhow::Context as _;
-use esker_coord_runtime::{
-    EVENTS_PER_PAGE, EventReceiver, NewEvent, Store, Stream, StreamEvent, count_missed, failed_reads,
-    follow_after, has_subscriptions, next_buffered,
-};
+use esker_coord_runtime::{EventReceiver, NewEvent, Store, Stream, StreamEvent, failed_reads, next_buffered};
 use serde::{Deserialize, Serialize};
-use tokio::{
-    sync::Notify,
-    time::{Instant, sleep, timeout},
-};
+use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-use super::link::Link;
 use super::{
-    messages::{Json, json_of, text_of, to_json},
-    options::duration,
+    link::Link,
+    messages::{Json, text_of, to_json},
     session::Session,
 };
+
+pub(super) use self::read::Read;
 
 /// The payload bytes after which a subscription's batch ends. Thousands of readers may ask for one at once.
 const BATCH_BYTES: usize = 64 << 10;
 
 /// The time for which a subscription retries a failing database before it reports the error.
 const OUTAGE_LIMIT: Duration = Duration::from_secs(30);
-
-/// The time for which a waiting `read` keeps its subscription after its answer. The subscribers of a stream share
-/// their reads of the database, and the program's next `read` need not set that up again.
-const SUBSCRIPTION_LINGER: Duration = Duration::from_secs(1);
 
 /// An event whose payload travels as a string, so that a program can read the message even if its parser
 /// refuses the payload (WORK-53).
@@ -67,32 +60,6 @@ impl<'a> Event<'a> {
     }
 }
 
-/// An event whose payload is a part of the message, as `read` sends it by default.
-#[derive(Serialize)]
-struct EmbeddedEvent<'a> {
-    offset: i64,
-    key: Option<&'a str>,
-    created_at: i64,
-    missed: u64,
-    payload: Option<Json>,
-    /// The payload if it is not JSON.
-    hex: Option<String>,
-}
-
-impl<'a> EmbeddedEvent<'a> {
-    fn of((event, missed): (&'a StreamEvent, u64)) -> Self {
-        let payload = json_of(&event.payload);
-        Self {
-            offset: event.offset,
-            key: event.key.as_deref(),
-            created_at: event.created_at,
-            missed,
-            hex: payload.is_none().then(|| hex_of(event)),
-            payload,
-        }
-    }
-}
-
 fn hex_of(event: &StreamEvent) -> String {
     const_hex::encode(event.payload.as_bytes())
 }
@@ -122,98 +89,6 @@ impl NewEvents {
             .map(|(key, payload)| NewEvent::with_optional_key(key, payload.get()))
             .collect::<Result<Vec<_>, _>>()?;
         Ok(stream.publish_batch(events).await?)
-    }
-}
-
-/// The request `read`.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Read {
-    stream: String,
-    consumer: Option<String>,
-    after: Option<i64>,
-    limit: i64,
-    /// The longest wait for a first event.
-    #[serde(default)]
-    seconds: f64,
-    /// Whether the payloads travel as strings.
-    #[serde(default)]
-    text: bool,
-}
-
-impl Read {
-    pub(super) async fn answer(
-        &self,
-        session: &Session<'_>,
-        closed: &CancellationToken,
-    ) -> anyhow::Result<Json> {
-        let stream = session.store.stream(&self.stream)?;
-        let after = start_offset(&stream, self.consumer.as_deref(), self.after).await?;
-        let (events, missed) = self.events(&stream, after, session.link, closed).await?;
-
-        if self.text {
-            return Ok(to_json(&Event::list(&events, missed)));
-        }
-
-        let gaps = iter::once(missed).chain(iter::repeat(0));
-        let events: Vec<_> = iter::zip(&events, gaps).map(EmbeddedEvent::of).collect();
-        Ok(to_json(&events))
-    }
-
-    /// Returns the events after an offset, and the number of missed events. Waits for an event if there is none.
-    async fn events(
-        &self,
-        stream: &Stream,
-        after: i64,
-        link: &Link,
-        closed: &CancellationToken,
-    ) -> anyhow::Result<(Vec<StreamEvent>, u64)> {
-        let read_alone = || link.read_large(self.read_alone(stream, after));
-        // Read directly, unless this request may wait and the stream has subscribers whose reads it can share. If
-        // that read finds nothing and the request may wait, go on to subscribe.
-        let waits = self.seconds > 0.0;
-        if !(waits && has_subscriptions(stream)) {
-            let (events, missed) = read_alone().await?;
-            if !(waits && events.is_empty()) {
-                return Ok((events, missed));
-            }
-        }
-
-        let mut receiver = follow_after(stream, after).await?;
-        let waiting = timeout(duration(self.seconds), receiver.recv());
-        // If the request is closed, the time is up or the subscription fails, a direct read gives the answer or the
-        // error.
-        let Some(Ok(Some(Ok(first)))) = closed.run_until_cancelled(waiting).await else {
-            return read_alone().await;
-        };
-        link.wait_for_room().await;
-
-        let limit = usize::try_from(self.limit).unwrap_or(0);
-        let page = iter::once(first).chain(iter::from_fn(|| next_buffered(&mut receiver)));
-        let events: Vec<_> = page.take(limit).collect();
-
-        // A subscription buffers only one page. If that page is full and the program has asked for more, a direct read
-        // can return more.
-        if events.len() == EVENTS_PER_PAGE && limit > EVENTS_PER_PAGE {
-            return read_alone().await;
-        }
-
-        let missed = receiver.missed();
-        // Keep the subscription for the next `read`, unless it has events left over.
-        if next_buffered(&mut receiver).is_none() {
-            tokio::spawn(async move {
-                sleep(SUBSCRIPTION_LINGER).await;
-                drop(receiver);
-            });
-        }
-        Ok((events, missed))
-    }
-
-    /// Reads from the database without a subscription.
-    async fn read_alone(&self, stream: &Stream, after: i64) -> anyhow::Result<(Vec<StreamEvent>, u64)> {
-        let events = stream.read_since(after, self.limit).await?;
-        let missed = count_missed(stream, self.consumer.as_deref(), after, &events).await?;
-        Ok((events, missed))
     }
 }
 
