@@ -116,7 +116,7 @@ impl MemoryEngine {
         work: impl FnOnce(&mut Jobs, i64) -> bool,
     ) -> BoxFuture<'static, Result<bool>> {
         self.write(|state, now, wakes| {
-            let is_awaited = state.jobs.is_awaited(claim.id);
+            let is_awaited = state.jobs.counts_against_limit(claim.id);
             let is_valid = state.jobs.claimed_job(queue, claim, now).is_some();
             if is_valid && (work(&mut state.jobs, now) || is_awaited) {
                 wakes.push(channels::queue(queue));
@@ -129,13 +129,16 @@ impl MemoryEngine {
 /// Acknowledges a finished job: removes the job of a valid claim, and returns whether there was one. Wakes the workers
 /// if other jobs may wait for this one because of a concurrency limit.
 pub(crate) fn ack(jobs: &mut Jobs, queue: &Name, claim: &Claim, now: i64, wakes: &mut Vec<Channel>) -> bool {
-    wakes.extend(jobs.is_awaited(claim.id).then(|| channels::queue(queue)));
+    wakes.extend(
+        jobs.counts_against_limit(claim.id)
+            .then(|| channels::queue(queue)),
+    );
     jobs.ack(queue, claim, now)
 }
 
 /// Removes a pending or claimed job, and returns whether there was one. A worker that holds it is woken.
 pub(crate) fn cancel(jobs: &mut Jobs, queue: &Name, id: i64, wakes: &mut Vec<Channel>) -> bool {
-    wakes.extend(jobs.is_awaited(id).then(|| channels::queue(queue)));
+    wakes.extend(jobs.counts_against_limit(id).then(|| channels::queue(queue)));
     let cancelled = jobs.cancel(queue, id);
     wakes.extend((cancelled == Some(JobState::Processing)).then(|| channels::taken(queue)));
     cancelled.is_some()

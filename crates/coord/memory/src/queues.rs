@@ -2,8 +2,8 @@
 //!
 //! This engine is the model for the others, so it keeps no indexes and derives what it needs by scanning all rows. A job's
 //! changes of state are in `enqueue.rs`, `claims.rs`, `claim_ends.rs` and `dead.rs`. `places.rs` decides which jobs may start under
-//! their serial keys and tenants, `journal.rs` finds the changes for the journals, and `maintenance.rs` has retention and what
-//! operators see.
+//! their serial keys and tenants, and `polls.rs` when a queue has work. `journal.rs` finds the changes for the journals, and
+//! `maintenance.rs` has retention and what operators see.
 //!
 //! Invariants:
 //! - Live and dead jobs are in `rows`. A done job is deleted, or moves to `done` if its queue keeps it.
@@ -21,6 +21,7 @@ mod journal;
 mod listing;
 mod maintenance;
 mod places;
+mod polls;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -78,14 +79,14 @@ pub(crate) struct Row {
     unique: Option<UniqueKey>,
     /// The value of `unique` after the job has given the key up. A release or a redrive may restore it.
     former_unique: Option<UniqueKey>,
-    /// The serial key and its limit.
-    serial: Option<(String, i64)>,
+    serial: Option<SerialKey>,
     /// The options that `Job` lacks, such as the tenant.
     extras: JobExtras,
     /// `true` if the queue kept a journal when the job was enqueued.
     in_journal: bool,
     /// In a fair queue, keys and tenants take turns: once a job has a place, the next claim moves it behind the ready
-    /// jobs (CQ-14). This is the number of that claim, or 0 if the job has not been moved.
+    /// jobs (CQ-14). This is the number of that claim, or 0 if the job has not been moved. It is -1 after the job has lost
+    /// its turn, and needs another.
     fair_round: i64,
     /// The names of the steps whose values would wake the sleeping job, one in each line.
     ///
@@ -111,6 +112,13 @@ struct DoneJob {
 struct UniqueKey {
     key: String,
     lasts_until_done: bool,
+}
+
+/// Jobs share the places of a serial key only if they also agree in its limit.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct SerialKey {
+    key: String,
+    limit: i64,
 }
 
 impl Jobs {
@@ -189,7 +197,7 @@ impl Jobs {
     }
 
     /// Returns `true` if this job counts against a concurrency limit, so that other jobs may wait for its end.
-    pub(crate) fn is_awaited(&self, id: i64) -> bool {
+    pub(crate) fn counts_against_limit(&self, id: i64) -> bool {
         let is_limited =
             |row: &Row| row.needs_place() || self.gate(&row.job.queue).settings.concurrency.is_some();
         self.rows.get(&id).is_some_and(is_limited)
@@ -237,7 +245,10 @@ impl Row {
             key: key.to_owned(),
             lasts_until_done,
         });
-        let serial = new.keys.serial().map(|(key, limit)| (key.to_owned(), limit));
+        let serial = new.keys.serial().map(|(key, limit)| SerialKey {
+            key: key.to_owned(),
+            limit,
+        });
 
         let job = Job {
             id,

@@ -1,4 +1,4 @@
-//! Claims: which jobs a worker gets under the queue's settings, and from when (CQ-02).
+//! Claims: which jobs a worker gets under the queue's settings (CQ-02).
 //!
 //! A claim first brings the queue up to date. It then sorts the claimable jobs, and takes as many as the [`Gate`] and the request's
 //! [`Admission`](esker_coord_api::Admission) allow.
@@ -10,16 +10,16 @@ use std::mem::take;
 
 use esker_coord_api::{
     Budget, ClaimReply, ClaimRequest, Claimed, Crash, DeathCheck, Gate, Job, JobState, LocalName,
-    MAX_EXPIRED_PER_CLAIM, MAX_TURNS_PER_CLAIM, Name, NextTime, QueuePoll, QueueSettings, SettingsEdit,
-    claim_sort_key, is_ahead, is_claim_expired, is_claimable, is_spared,
+    MAX_EXPIRED_PER_CLAIM, MAX_TURNS_PER_CLAIM, Name, QueueSettings, SettingsEdit, claim_sort_key, is_ahead,
+    is_claim_expired, is_claimable, is_spared,
 };
 
 use super::{Jobs, Row};
 
 /// The unexpired claims of a queue.
-struct ValidClaims {
-    count: i64,
-    first_deadline: Option<i64>,
+pub(super) struct ValidClaims {
+    pub(super) count: i64,
+    pub(super) first_deadline: Option<i64>,
 }
 
 impl Jobs {
@@ -32,16 +32,7 @@ impl Jobs {
         now: i64,
     ) -> ClaimReply {
         let queue = &request.queue;
-        self.refund_claims_ahead(queue, now);
-        // A worker that runs suspects alone spares them first, or the next step would mark them as dead.
-        if request.admission.isolates() && self.gate(queue).settings.isolate {
-            self.spare_last_attempts(queue, now);
-        }
-        // Bring the queue up to date: mark expired and exhausted jobs as dead, and wake the parent jobs that waited for
-        // them.
-        let dead = self.move_to_dead(queue, now, DeathCheck::AtClaim, MAX_EXPIRED_PER_CLAIM, |_| true);
-        self.settle_steps(now);
-        self.rewind(queue, now);
+        let dead = self.bring_up_to_date(request, now);
 
         let gate = self.gate(queue);
         let room = gate.room(
@@ -57,18 +48,9 @@ impl Jobs {
             })
             .collect();
 
-        // A job that has gained its place goes behind the jobs that were ready before (CQ-14).
         if gate.settings.fair {
-            claimable.sort_by_key(|row| row.job.run_at);
-            let new = claimable
-                .iter_mut()
-                .filter(|row| row.needs_place() && row.fair_round <= 0 && row.job.state == JobState::Pending);
-            for row in new.take(MAX_TURNS_PER_CLAIM) {
-                row.job.run_at = now;
-                row.fair_round = gate.round + 1;
-            }
+            give_turns(&mut claimable, &gate, now);
         }
-
         claimable.sort_by_key(|row| {
             let (priority, run_at, id) = claim_sort_key(&row.job);
             (priority, run_at, row.fair_round, id)
@@ -82,21 +64,8 @@ impl Jobs {
         let (count, risky) = request.select(ready.into_iter(), gate.settings.isolate);
 
         let claim = |(position, row): (usize, &mut Row)| {
-            row.token = token;
             row.is_claimed_ahead = position >= request.count;
-            if let Some(key) = row.unique.take_if(|unique| !unique.lasts_until_done) {
-                row.former_unique = Some(key);
-            }
-            let job = &mut row.job;
-            job.state = JobState::Processing;
-            job.worker = Some(worker.clone());
-            job.claimed_at = Some(now);
-            job.claim_expires_at = Some(now.saturating_add(job.options.visibility_timeout_s));
-            job.attempts += 1;
-            Claimed {
-                job: job.clone(),
-                token,
-            }
+            row.claim(worker, token, now)
         };
         let claimed: Vec<_> = claimable.into_iter().take(count).enumerate().map(claim).collect();
 
@@ -118,6 +87,21 @@ impl Jobs {
             suspect.crash = Some(Crash::Worker);
         }
         reply
+    }
+
+    /// Applies what the passing of time has done to the request's queue. Returns the jobs that it has marked as dead.
+    fn bring_up_to_date(&mut self, request: &ClaimRequest, now: i64) -> Vec<Job> {
+        let queue = &request.queue;
+        self.refund_claims_ahead(queue, now);
+        // A worker that runs suspects alone spares them first, or the next step would mark them as dead.
+        if request.admission.isolates() && self.gate(queue).settings.isolate {
+            self.spare_last_attempts(queue, now);
+        }
+        let dead = self.move_to_dead(queue, now, DeathCheck::AtClaim, MAX_EXPIRED_PER_CLAIM, |_| true);
+        // This wakes the parents that have waited for those jobs.
+        self.settle_steps(now);
+        self.repair_after_clock_change(queue, now);
+        dead
     }
 
     /// Gives the jobs whose claims ahead have expired their attempt back, because they may not have started (CQ-40).
@@ -159,35 +143,9 @@ impl Jobs {
         claimed.map(|row| (row.job.id, row.crash)).collect()
     }
 
-    /// Returns when a claim next has work, and the highest priority of the claimable jobs.
-    pub(crate) fn poll(&self, queue: &Name, now: i64) -> QueuePoll {
-        let waiting = self.waiting_for_others(queue);
-        let ready = self
-            .all()
-            .filter(|job| job.queue == *queue && is_claimable(job, now) && !waiting.contains(&job.id));
-        // The priority is unknown if a job is about to die, because its place may go to a more urgent job.
-        let is_known = self.next_death(queue, now) != Some(now);
-        let claims = self.valid_claims(queue, now);
-        let behind_tenant = self.lacking_tenant_place(queue).first().and_then(|row| {
-            self.gate(queue)
-                .allows_from(row.job.run_at.max(now), claims.count, claims.first_deadline)
-        });
-        QueuePoll::new(
-            self.next_work(queue, now),
-            ready.map(|job| job.priority).max().filter(|_| is_known),
-        )
-        .or_behind_tenant(behind_tenant.map(|at| NextTime::new(at, now)))
-    }
-
-    /// The time at which a claim next takes a job or marks one as dead.
-    fn next_work(&self, queue: &Name, now: i64) -> Option<NextTime> {
-        let times = [self.next_ready(queue, now), self.next_death(queue, now)];
-        times.into_iter().flatten().min().map(|at| NextTime::new(at, now))
-    }
-
     /// Handles a clock that was set back behind the last claim: restarts the rate limit, and moves the jobs that got
     /// their turns in the future back to now (CX-14).
-    fn rewind(&mut self, queue: &Name, now: i64) {
+    fn repair_after_clock_change(&mut self, queue: &Name, now: i64) {
         let Some(gate) = self.gates.get_mut(queue).filter(|gate| is_ahead(gate, now)) else {
             return;
         };
@@ -218,7 +176,7 @@ impl Jobs {
         gate.settings
     }
 
-    fn valid_claims(&self, queue: &Name, now: i64) -> ValidClaims {
+    pub(super) fn valid_claims(&self, queue: &Name, now: i64) -> ValidClaims {
         let deadlines = self
             .all()
             .filter(|job| job.queue == *queue)
@@ -229,59 +187,36 @@ impl Jobs {
             first_deadline: valid.into_iter().min(),
         }
     }
+}
 
-    /// The earliest time, not before `now`, at which a claim may get a job. `None` without such a job, or if the queue
-    /// is paused.
-    pub(crate) fn next_ready(&self, queue: &Name, now: i64) -> Option<i64> {
-        // The clock was set back. A claim must run at once, to call `rewind`.
-        if is_ahead(&self.gate(queue), now) {
-            return Some(now);
+impl Row {
+    /// Begins the job's next attempt.
+    fn claim(&mut self, worker: &LocalName, token: i64, now: i64) -> Claimed {
+        self.token = token;
+        if let Some(key) = self.unique.take_if(|unique| !unique.lasts_until_done) {
+            self.former_unique = Some(key);
         }
-
-        let waiting = self.waiting_for_others(queue);
-        let claimable_from = |row: &Row| {
-            let job = &row.job;
-            let time = match job.state {
-                JobState::Pending => job.run_at,
-                JobState::Processing => job.claim_expires_at?.saturating_add(1),
-                JobState::Dead => return None,
-            };
-            let time = time.max(now);
-            // A job with a place counts even if it will be dead by then: the claim that marks it as dead frees the place,
-            // and can take the next job.
-            (is_claimable(job, time) || row.needs_place()).then_some(time)
-        };
-
-        let rows = self.rows.values().filter(|row| row.job.queue == *queue);
-        let ready = rows
-            .filter(|row| !waiting.contains(&row.job.id))
-            .filter_map(claimable_from)
-            .min()?;
-
-        // The queue's settings may delay the job further.
-        let claims = self.valid_claims(queue, now);
-        self.gate(queue)
-            .allows_from(ready, claims.count, claims.first_deadline)
+        let job = &mut self.job;
+        job.state = JobState::Processing;
+        job.worker = Some(worker.clone());
+        job.claimed_at = Some(now);
+        job.claim_expires_at = Some(now.saturating_add(job.options.visibility_timeout_s));
+        job.attempts += 1;
+        Claimed {
+            job: job.clone(),
+            token,
+        }
     }
+}
 
-    /// The time at which a claim next marks a job as dead.
-    pub(crate) fn next_death(&self, queue: &Name, now: i64) -> Option<i64> {
-        let death = |job: &Job| {
-            // The first time at which no valid claim protects the job.
-            let free = job
-                .claim_expires_at
-                .map_or(now, |deadline| deadline.saturating_add(1).max(now));
-            let is_last = job.state == JobState::Processing && job.attempts >= job.options.max_attempts;
-            // A job on its last attempt dies when its claim expires. Any other dies only if it has an expiry time.
-            if is_last {
-                Some(free)
-            } else {
-                Some(job.expires_at?.max(free))
-            }
-        };
-        self.all()
-            .filter(|job| job.queue == *queue && job.state != JobState::Dead)
-            .filter_map(death)
-            .min()
+/// Moves each job that has gained its place behind the jobs that were ready before (CQ-14).
+fn give_turns(claimable: &mut [&mut Row], gate: &Gate, now: i64) {
+    claimable.sort_by_key(|row| row.job.run_at);
+    let without_turn = claimable
+        .iter_mut()
+        .filter(|row| row.needs_place() && row.fair_round <= 0 && row.job.state == JobState::Pending);
+    for row in without_turn.take(MAX_TURNS_PER_CLAIM) {
+        row.job.run_at = now;
+        row.fair_round = gate.round + 1;
     }
 }

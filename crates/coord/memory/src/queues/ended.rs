@@ -36,7 +36,9 @@ impl Row {
     /// True if the job has failed, and blocks its serial key.
     pub(super) fn holds_key(&self) -> bool {
         let has_expired = self.job.expires_at.is_some_and(|at| Some(at) <= self.job.died_at);
-        self.job.state == JobState::Dead && matches!(self.serial, Some((_, 1))) && !has_expired
+        self.job.state == JobState::Dead
+            && self.serial.as_ref().is_some_and(|serial| serial.limit == 1)
+            && !has_expired
     }
 }
 

@@ -104,7 +104,7 @@ impl Jobs {
         let mut facts = JobFacts {
             now,
             done_at,
-            serial_limit: row.serial.as_ref().map(|(_, limit)| *limit),
+            serial_limit: row.serial.as_ref().map(|serial| serial.limit),
             options: Some(row.extras.clone()),
             in_journal: row.in_journal && done_at.is_none(),
             sleeps_on: row.sleeps_on.clone(),

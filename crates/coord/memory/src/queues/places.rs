@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use esker_coord_api::{Job, JobState, MAX_UNUSED_PLACES, Name};
 
-use super::{Jobs, Row};
+use super::{Jobs, Row, SerialKey};
 
 impl Row {
     /// The tenant and its limit. Only jobs that agree in both count together.
@@ -64,7 +64,7 @@ impl Jobs {
     /// The jobs that cannot be claimed before others with their serial key have ended.
     fn behind_serial_key(&self, queue: &Name) -> BTreeSet<i64> {
         // For each key and limit: the number of jobs that have begun, and the jobs that have not.
-        let mut keys: BTreeMap<&(String, i64), (usize, Vec<&Job>)> = BTreeMap::new();
+        let mut keys: BTreeMap<&SerialKey, (usize, Vec<&Job>)> = BTreeMap::new();
         for row in self.sharing_keys(queue) {
             let Some(key) = &row.serial else { continue };
             let (started, open) = keys.entry(key).or_default();
@@ -80,13 +80,15 @@ impl Jobs {
         }
 
         // Jobs that have begun keep their places. The free ones go to the earliest other jobs, and the rest wait.
-        let waiting = keys.into_iter().flat_map(|((_, limit), (started, mut open))| {
-            open.sort_by_key(|job| (job.run_at, job.id));
-            let free = usize::try_from(*limit)
-                .unwrap_or(usize::MAX)
-                .saturating_sub(started);
-            open.into_iter().skip(free).map(|job| job.id)
-        });
+        let waiting = keys
+            .into_iter()
+            .flat_map(|(SerialKey { limit, .. }, (started, mut open))| {
+                open.sort_by_key(|job| (job.run_at, job.id));
+                let free = usize::try_from(*limit)
+                    .unwrap_or(usize::MAX)
+                    .saturating_sub(started);
+                open.into_iter().skip(free).map(|job| job.id)
+            });
         waiting.collect()
     }
 

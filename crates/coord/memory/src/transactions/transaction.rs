@@ -1,7 +1,7 @@
 //! Transactions of the in-memory store of queues and streams.
 //!
 //! A transaction records each change as a closure, and its commit applies them all at once. A read replays the recorded
-//! changes on a clone of the committed state.
+//! changes on a clone of the committed state. `transaction/effects.rs` has the operations.
 //!
 //! A recorded change cannot fail, so whatever it depends on must stay as it is until the commit. Two kinds of locks
 //! ensure that, and both last until the transaction ends:
@@ -10,33 +10,28 @@
 //!   the next offset of a stream (CS-04), the saved offset of a consumer (CS-06), or a key that deduplicates jobs.
 //! - It *locks* a job (`Row::is_locked`), so that no worker can claim that job. Nobody waits.
 
-use std::{
-    any::Any,
-    collections::{BTreeMap, BTreeSet},
-    future::ready,
-    mem,
-    ops::RangeInclusive,
-    sync::Arc,
-};
+mod effects;
 
-use esker_coord_api::{
-    BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, EngineEffects, EngineTransaction, Error, Job,
-    LocalName, Name, NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent,
-    channels,
-};
+use std::{any::Any, collections::BTreeMap, future::ready, mem, sync::Arc};
+
+use esker_coord_api::{BoxFuture, Channel, EngineTransaction, Error, Name, Result};
 use tokio::sync::oneshot;
 
 use super::lock_manager::{AfterWork, Holder, LockManager, Resource, deadlock};
-use crate::{
-    engine::cancel,
-    queues::{Row, enqueue::Placement},
-    schedules::Schedules,
-    state::{Shared, State},
-    workflows::step_calls,
-};
+use crate::state::{Shared, State};
+
+pub(crate) use self::effects::key_resources;
 
 /// A change, applied to the state as it is at that moment.
 type Change = Box<dyn Fn(&mut State) + Send>;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Status {
+    Open,
+    /// It was rolled back to end a deadlock, and all further calls fail.
+    Deadlocked,
+    Committed,
+}
 
 /// An open transaction. Dropping it rolls it back.
 pub(crate) struct MemoryTransaction {
@@ -44,9 +39,7 @@ pub(crate) struct MemoryTransaction {
     shared: Arc<Shared>,
     /// The transaction's identity in the lock manager.
     holder: Holder,
-    /// `true` if the transaction was rolled back because of a deadlock.
-    rolled_back: bool,
-    committed: bool,
+    status: Status,
     changes: Vec<Change>,
     /// The number of events that the transaction has published to each stream.
     published: BTreeMap<Name, i64>,
@@ -65,8 +58,7 @@ impl MemoryTransaction {
         Self {
             holder: shared.lock_manager.holder(handle),
             shared,
-            rolled_back: false,
-            committed: false,
+            status: Status::Open,
             changes: Vec::new(),
             published: BTreeMap::new(),
             wakes: Vec::new(),
@@ -76,8 +68,8 @@ impl MemoryTransaction {
     }
 
     /// Fails if the transaction was rolled back, or its engine was closed.
-    fn check(&self) -> Result<()> {
-        if self.rolled_back {
+    fn ensure_open(&self) -> Result<()> {
+        if self.status == Status::Deadlocked {
             Err(deadlock())
         } else if self.shared.is_attached(self.holder.handle) {
             Ok(())
@@ -88,24 +80,24 @@ impl MemoryTransaction {
 
     /// Records a change for the commit, and a channel that the commit wakes.
     fn record(&mut self, wake: Option<Channel>, change: impl Fn(&mut State) + Send + 'static) -> Result<()> {
-        self.check()?;
+        self.ensure_open()?;
         self.changes.push(Box::new(change));
         self.wakes.extend(wake);
         Ok(())
     }
 
-    /// Reads the committed state with the transaction's own changes.
-    fn view<T>(&self, view: impl FnOnce(&mut State) -> T) -> Result<T> {
-        self.check()?;
+    /// Runs `action` on a clone of the committed state with the transaction's own changes. What it changes is discarded.
+    fn preview<T>(&self, action: impl FnOnce(&mut State) -> T) -> Result<T> {
+        self.ensure_open()?;
         let mut state = self.shared.state().clone();
         self.apply(&mut state);
-        Ok(view(&mut state))
+        Ok(action(&mut state))
     }
 
     /// Waits until nobody else holds the resource, and then holds it until the transaction ends. If waiting would
     /// deadlock, this rolls the transaction back and fails with `Error::Conflict`.
     async fn hold(&mut self, resource: Resource) -> Result<()> {
-        self.check()?;
+        self.ensure_open()?;
 
         let (sender, held) = oneshot::channel();
         let waiting = AbandonOnDrop {
@@ -123,90 +115,13 @@ impl MemoryTransaction {
 
         if matches!(held, Err(Error::Conflict(_))) {
             self.shared.lock_manager.release(self.holder);
-            self.rolled_back = true;
+            self.status = Status::Deadlocked;
         }
-        held.and_then(|()| self.check())
-    }
-
-    /// Holds the stream if the transaction has published to it. The caller is about to rely on the offsets of those
-    /// events, which another publisher would shift.
-    async fn hold_published(&mut self, stream: &Name) -> Result<()> {
-        if self.published.contains_key(stream) {
-            self.hold(Resource::Stream(stream.clone())).await?;
-        }
-        Ok(())
-    }
-
-    /// Records events, and returns their positions among the transaction's events in this stream, counted from 1.
-    fn append(&mut self, stream: Name, events: Vec<NewEvent>) -> Result<RangeInclusive<i64>> {
-        let now = self.shared.clock.now();
-        let count = i64::try_from(events.len()).unwrap_or(i64::MAX);
-        let wake = channels::stream(&stream);
-        let name = stream.clone();
-        self.record(Some(wake), move |state| {
-            for event in &events {
-                state.streams.publish(&name, event.clone(), now);
-            }
-        })?;
-
-        let published = self.published.entry(stream).or_default();
-        *published += count;
-        Ok(*published - count + 1..=*published)
-    }
-
-    /// Records a new job and returns its id. If the job is a duplicate by its idempotency key or its unique key, this
-    /// returns the id of the existing job instead. The caller must hold both keys.
-    fn enqueue_one(&mut self, queue: &Name, job: CheckedJob) -> Result<i64> {
-        let job = self.shared.state().jobs.with_declared(queue, job);
-        let now = self.shared.clock.now();
-        if job.extras.idempotency_key.is_some()
-            && let Some(first) = self.view(|state| state.jobs.idempotency_keys.first_job(queue, &job, now))?
-        {
-            return Ok(first);
-        }
-
-        let mut state = self.shared.state();
-        let placement = match job.keys.unique() {
-            None => Placement::New { replaced: None },
-            Some(_) => {
-                let mut own = state.clone();
-                self.apply(&mut own);
-                own.jobs.placement(queue, &job, now)
-            }
-        };
-
-        // Workers must not claim the job that has the key, or the placement would be wrong at the commit.
-        let key_holder = match placement {
-            Placement::New { replaced } => replaced,
-            Placement::Taken { holder, .. } => Some(holder),
-        };
-        self.locked_jobs
-            .extend(key_holder.filter(|id| state.jobs.try_lock(*id)));
-        let id = match placement {
-            // The id is used up even if the transaction is rolled back.
-            Placement::New { .. } => state.jobs.next_id(),
-            Placement::Taken { holder, .. } => holder,
-        };
-        drop(state);
-
-        let row = Row::new(id, queue.clone(), job, now);
-        self.record(Some(channels::queue(queue)), move |state| {
-            state.jobs.put(&placement, row.clone());
-        })?;
-        Ok(id)
-    }
-
-    /// Records a change of the schedules, and returns what it gives at present.
-    fn change_schedules<T>(&mut self, change: impl Fn(&mut Schedules) -> T + Send + 'static) -> Result<T> {
-        let result = self.view(|state| change(&mut state.schedules))?;
-        self.record(Some(channels::schedules()), move |state| {
-            drop(change(&mut state.schedules));
-        })?;
-        Ok(result)
+        held.and_then(|()| self.ensure_open())
     }
 
     /// Lets the workers claim the locked jobs again.
-    fn release_jobs(&self, state: &mut State) {
+    fn unlock_jobs(&self, state: &mut State) {
         self.locked_jobs
             .iter()
             .for_each(|id| state.jobs.set_locked(*id, false));
@@ -217,20 +132,6 @@ impl MemoryTransaction {
             change(state);
         }
     }
-}
-
-/// Returns the resources to hold while these jobs are enqueued: their idempotency keys (CJ-34), and then their unique
-/// keys (CJ-12). The idempotency keys are sorted, so that two batches take them in the same order.
-pub(crate) fn key_resources(queue: &Name, jobs: &[CheckedJob]) -> Vec<Resource> {
-    let key = |job: &CheckedJob| Some(Resource::Key(queue.clone(), job.keys.unique()?.0.to_owned()));
-    let sorted: BTreeSet<_> = jobs
-        .iter()
-        .filter_map(|job| job.extras.idempotency_key.clone())
-        .collect();
-    let idempotency_keys = sorted
-        .into_iter()
-        .map(|key| Resource::IdempotencyKey(queue.clone(), key));
-    idempotency_keys.chain(jobs.iter().filter_map(key)).collect()
 }
 
 /// Withdraws a holder's waiting request from the lock manager, in case the future that awaits it is dropped.
@@ -245,170 +146,6 @@ impl Drop for AbandonOnDrop<'_> {
     }
 }
 
-impl EngineEffects for MemoryTransaction {
-    fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        Box::pin(async move {
-            for resource in key_resources(&queue, &jobs) {
-                self.hold(resource).await?;
-            }
-            let enqueue = |job| self.enqueue_one(&queue, job);
-            jobs.into_iter().map(enqueue).collect()
-        })
-    }
-
-    fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
-        let now = self.shared.clock.now();
-        // An acknowledgement succeeds if the claim is valid, and the transaction has not acknowledged the job before.
-        let ack = |claim: &Claim| {
-            let jobs = &mut self.shared.state().jobs;
-            let is_new = !self.acked.contains(&claim.id) && jobs.ack_in_transaction(&queue, claim, now);
-            self.acked.extend(is_new.then_some(claim.id));
-            is_new
-        };
-        let acked: Vec<bool> = claims.iter().map(ack).collect();
-
-        // The queue is woken only if a concurrency limit makes other jobs wait for the end of one of these.
-        let ids = self.acked.clone();
-        let wake = ids.iter().any(|id| self.shared.state().jobs.is_awaited(*id));
-        let recorded = self.record(wake.then(|| channels::queue(&queue)), move |state| {
-            for id in &ids {
-                state.jobs.finish(*id, now);
-            }
-        });
-        Box::pin(ready(recorded.map(|()| acked)))
-    }
-
-    fn cancel(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
-        Box::pin(async move {
-            let cancel_family = move |state: &mut State, wakes: &mut Vec<Channel>| {
-                let mut family = state.jobs.family(&queue, id);
-                family.retain(|(queue, id)| cancel(&mut state.jobs, queue, *id, wakes));
-                family
-            };
-            let mut wakes = Vec::new();
-            let cancelled = self.view(|state| cancel_family(state, &mut wakes))?;
-
-            let mut state = self.shared.state();
-            let ids = cancelled.iter().map(|(_, id)| *id);
-            self.locked_jobs.extend(ids.filter(|id| state.jobs.try_lock(*id)));
-            drop(state);
-
-            self.wakes.append(&mut wakes);
-            self.record(None, move |state| drop(cancel_family(state, &mut Vec::new())))?;
-            Ok(cancelled.len() as u64)
-        })
-    }
-
-    fn schedule(&mut self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<Option<i64>>> {
-        let now = self.shared.clock.now();
-        Box::pin(ready(
-            self.change_schedules(move |all| all.set(schedule.clone(), now)),
-        ))
-    }
-
-    fn unschedule(&mut self, name: Name) -> BoxFuture<'_, Result<bool>> {
-        Box::pin(ready(self.change_schedules(move |all| all.remove(&name))))
-    }
-
-    fn publish(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        Box::pin(async move {
-            self.hold(Resource::Stream(stream.clone())).await?;
-            // Nobody else can publish to the stream until this transaction ends, so its events will follow `last`.
-            let last = self.shared.state().streams.last(&stream);
-            let numbers = self.append(stream, events)?;
-            Ok(numbers.map(|number| last + number).collect())
-        })
-    }
-
-    fn publish_at_commit(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<()>> {
-        Box::pin(ready(self.append(stream, events).map(drop)))
-    }
-
-    fn notify(&mut self, channel: Name, _payload: Payload) -> BoxFuture<'_, Result<()>> {
-        Box::pin(ready(self.record(Some(channels::notify(&channel)), |_| ())))
-    }
-
-    fn save_offset(
-        &mut self,
-        stream: Name,
-        consumer: LocalName,
-        offset: i64,
-        from: RangeInclusive<i64>,
-    ) -> BoxFuture<'_, Result<SavedOffset>> {
-        Box::pin(async move {
-            // The offset may be that of an event of this transaction.
-            if offset > self.shared.state().streams.last(&stream) {
-                self.hold_published(&stream).await?;
-            }
-
-            let save = move |state: &mut State| {
-                let streams = &mut state.streams;
-                streams.save_offset(&stream, consumer.clone(), offset, &from)
-            };
-            let saved = self.view(&save)?;
-            self.record(None, move |state| {
-                save(state);
-            })?;
-            Ok(saved)
-        })
-    }
-
-    fn get_offset(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>> {
-        Box::pin(async move {
-            self.hold(Resource::Consumer(stream.clone(), consumer.clone()))
-                .await?;
-            self.view(|state| state.streams.offset(&stream, &consumer))
-        })
-    }
-
-    fn consumer_version(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<Option<i64>>> {
-        Box::pin(ready(
-            self.view(|state| state.streams.version(&stream, &consumer)),
-        ))
-    }
-
-    fn get_job(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
-        Box::pin(ready(self.view(|state| state.jobs.get(&queue, id).cloned())))
-    }
-
-    fn read(
-        &mut self,
-        stream: Name,
-        from: ReadFrom,
-        limit: usize,
-    ) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
-        Box::pin(async move {
-            if let ReadFrom::Saved(consumer) = &from {
-                self.hold(Resource::Consumer(stream.clone(), consumer.clone()))
-                    .await?;
-            }
-            self.hold_published(&stream).await?;
-            self.view(|state| state.streams.read(&stream, &from, limit))
-        })
-    }
-
-    fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
-        Box::pin(async move {
-            for resource in step_calls::resources(&call) {
-                self.hold(resource).await?;
-            }
-            let now = self.shared.clock.now();
-            let reply = self.view(|state| state.jobs.step(&call, now))?;
-
-            // The call has only run on a clone. The commit repeats it without checking the
-            // claim, so the job is locked until then, and no other worker can take it over.
-            if reply != StepReply::Refused {
-                if call.claim().is_some() {
-                    self.shared.state().jobs.set_locked(call.job, true);
-                    self.locked_jobs.push(call.job);
-                }
-                self.record(None, move |state| drop(state.jobs.step_unchecked(&call, now)))?;
-            }
-            Ok(reply)
-        })
-    }
-}
-
 impl EngineTransaction for MemoryTransaction {
     fn held(&mut self) -> Option<&mut (dyn Any + Send)> {
         None
@@ -419,50 +156,52 @@ impl EngineTransaction for MemoryTransaction {
     }
 
     fn commit(mut self: Box<Self>) -> BoxFuture<'static, Result<()>> {
-        if let Err(error) = self.check() {
+        if let Err(error) = self.ensure_open() {
             return Box::pin(ready(Err(error)));
         }
 
         let (sender, committed) = oneshot::channel();
         let shared = self.shared.clone();
-        let by = self.holder;
+        let holder = self.holder;
         let streams = mem::take(&mut self.published).into_keys().map(Resource::Stream);
 
         // The commit needs every stream that it publishes to. If another transaction holds one, the callback runs when
         // that transaction ends, even if this future is dropped (CX-10).
-        shared.lock_manager.with(by, streams.collect(), move |granted| {
-            if granted.is_ok() {
-                let mut state = self.shared.state();
-                let now = self.shared.clock.now();
-                let mut further_wakes = Vec::new();
-                // `change` also updates the workflows and journals of the affected jobs, which may wake more channels.
-                state.change(now, &mut further_wakes, |state| self.apply(state));
-                self.release_jobs(&mut state);
-                drop(state);
+        shared
+            .lock_manager
+            .with(holder, streams.collect(), move |granted| {
+                if granted.is_ok() {
+                    let mut state = self.shared.state();
+                    let now = self.shared.clock.now();
+                    let mut further_wakes = Vec::new();
+                    // `change` also updates the workflows and journals of the affected jobs, which may wake more channels.
+                    state.change(now, &mut further_wakes, |state| self.apply(state));
+                    self.unlock_jobs(&mut state);
+                    drop(state);
 
-                self.wakes.append(&mut further_wakes);
-                self.shared.wake(&self.wakes);
-                self.committed = true;
-            }
-            let _gone = sender.send(granted);
-            AfterWork::Release
-        });
+                    self.wakes.append(&mut further_wakes);
+                    self.shared.wake(&self.wakes);
+                    self.status = Status::Committed;
+                }
+                let _gone = sender.send(granted);
+                AfterWork::Release
+            });
         Box::pin(async move { committed.await.unwrap_or(Err(Error::Closed)) })
     }
 
     fn rollback(self: Box<Self>) -> BoxFuture<'static, Result<()>> {
         // Dropping `self` releases everything, and the recorded changes are never applied.
-        Box::pin(ready(self.check()))
+        Box::pin(ready(self.ensure_open()))
     }
 }
 
 impl Drop for MemoryTransaction {
     fn drop(&mut self) {
         // A successful commit has released the jobs, and releases the resources through `AfterWork::Release`.
-        if !self.committed {
+        if self.status != Status::Committed {
             let mut state = self.shared.state();
             self.acked.iter().for_each(|id| state.jobs.set_locked(*id, false));
-            self.release_jobs(&mut state);
+            self.unlock_jobs(&mut state);
             drop(state);
             self.shared.lock_manager.release(self.holder);
         }
