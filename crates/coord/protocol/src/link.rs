@@ -222,7 +222,7 @@ impl Link {
         while let Ok(true) = read_line(&mut input, &mut line).await {
             match TaggedLine::split(&line) {
                 Some(tagged) if tagged.letter == RUN_TAG_PREFIX => {
-                    self.deliver(tagged.number, tagged.parse())
+                    self.deliver(tagged.number, tagged.parse());
                 }
                 Some(tagged) if matches!(tagged.letter, REQUEST_TAG_PREFIX | DIRECT_TAG_PREFIX) => {
                     let tag = tagged.number;

@@ -20,7 +20,7 @@ use tokio::sync::Semaphore;
 use super::{CallState, Calls, PermitRequest, Sequencer};
 use crate::{
     BoxFuture, Name,
-    workflows::replay::{catch_up::ReplayProgress, probes::Departure, rank::Rank},
+    workflows::replay::{catch_up::ReplayProgress, probes::Departure},
 };
 
 /// How long the driver delays a sleep, or a permit that would skip an expected value, while there is other work.
