@@ -259,7 +259,7 @@
 //! - When a job is cancelled, its handler is dropped immediately. A handler that needs to clean up first, or to
 //!   stop threads it has started, can request a [token](Attempt::cancellation).
 //!
-//! A job whose payload does not decode as its task becomes dead, and the reason is stored with it.
+//! A job whose payload does not decode as its task fails its attempt, so that a worker with newer code can get the retry.
 //!
 //! A job can run twice if its process dies before acknowledging it. To apply its database writes exactly
 //! once, acknowledge it in the same transaction with [`Attempt::ack_in`].
