@@ -79,10 +79,20 @@ struct Mailbox {
 
 #[derive(Default)]
 struct MailboxState {
-    has_pending_wake: bool,
-    may_have_lost_wakes: bool,
+    pending: PendingWake,
     closed: bool,
     waiting_task: Option<Waker>,
+}
+
+/// Each variant means all that the earlier ones do, so merging two wakes keeps the greater.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum PendingWake {
+    #[default]
+    Nothing,
+    /// The receiver's channel was woken.
+    OwnChannel,
+    /// Wakes may have been lost.
+    Reconnected,
 }
 
 impl WakeHub {
@@ -142,14 +152,14 @@ impl WakeHub {
         let mailboxes = lock(&self.0).listeners.get(channel).cloned();
         let mailboxes = mailboxes.into_iter().flatten();
         for mailbox in mailboxes.filter(|mailbox| number > mailbox.skips_numbers_up_to) {
-            mailbox.change(|state| state.has_pending_wake = true);
+            mailbox.deliver(PendingWake::OwnChannel);
         }
     }
 
     /// Wakes all listeners because wakes may have been lost. Each receives [`RECONNECTED`].
     pub fn wake_all(&self) {
         for mailbox in self.all_mailboxes() {
-            mailbox.change(|state| state.may_have_lost_wakes = true);
+            mailbox.deliver(PendingWake::Reconnected);
         }
     }
 
@@ -179,6 +189,10 @@ impl fmt::Debug for WakeHub {
 }
 
 impl Mailbox {
+    fn deliver(&self, wake: PendingWake) {
+        self.change(|state| state.pending = state.pending.max(wake));
+    }
+
     /// Changes the state, and wakes the waiting task after releasing the lock.
     fn change(&self, change: impl FnOnce(&mut MailboxState)) {
         let waiting_task = {
@@ -195,16 +209,11 @@ impl Mailbox {
 impl MailboxState {
     /// Takes the pending wake of this channel, if there is one. [`Closed`] after the last.
     fn take(&mut self, channel: &Channel) -> Result<Option<Wake>, Closed> {
-        let text = if std::mem::take(&mut self.may_have_lost_wakes) {
-            // It also means "read again", so one wake is enough.
-            self.has_pending_wake = false;
-            RECONNECTED
-        } else if std::mem::take(&mut self.has_pending_wake) {
-            channel.as_str()
-        } else if self.closed {
-            return Err(Closed);
-        } else {
-            return Ok(None);
+        let text = match std::mem::take(&mut self.pending) {
+            PendingWake::Reconnected => RECONNECTED,
+            PendingWake::OwnChannel => channel.as_str(),
+            PendingWake::Nothing if self.closed => return Err(Closed),
+            PendingWake::Nothing => return Ok(None),
         };
         Ok(Some(Wake {
             channel: text.to_owned(),

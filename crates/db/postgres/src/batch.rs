@@ -77,21 +77,30 @@ struct BatcherState<C: Call> {
 
 struct Lanes<C: Call> {
     shared: Lane<C>,
-    /// The calls that wait for a held transaction, by the name of their lane.
-    held: HashMap<String, Lane<C>>,
+    /// The lanes whose calls wait for a held transaction.
+    named: HashMap<String, Lane<C>>,
 }
 
-/// `None` stands for the shared lane.
-type LaneName = Option<String>;
+#[derive(Default)]
+enum LaneId {
+    #[default]
+    Shared,
+    Named(String),
+}
 
 /// A queue of calls that wait for a batch.
 struct Lane<C: Call> {
     /// Limits the calls that wait for a batch.
     capacity: Arc<Semaphore>,
-    /// Each call holds a permit of `capacity` until its batch starts, unless it came from another lane.
-    waiting: VecDeque<(SubmittedCall<C>, Option<OwnedSemaphorePermit>)>,
+    waiting: VecDeque<QueuedCall<C>>,
     running_batches: usize,
-    last_batch_was_shared: bool,
+    last_batch_had_several_calls: bool,
+}
+
+struct QueuedCall<C: Call> {
+    submitted: SubmittedCall<C>,
+    /// A permit of the lane's `capacity`. A call that has moved here from another lane needs none.
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 struct SubmittedCall<C: Call> {
@@ -107,7 +116,7 @@ impl<C: Call> Batcher<C> {
         Self(Arc::new(BatcherState {
             lanes: Mutex::new(Lanes {
                 shared: Lane::new(database),
-                held: HashMap::new(),
+                named: HashMap::new(),
             }),
             database: database.clone(),
         }))
@@ -125,21 +134,8 @@ impl<C: Call> Batcher<C> {
             _operation: operation,
         };
 
-        let lane = loop {
-            let capacity = batcher.lanes().for_call(&submitted.call).1.capacity.clone();
-            let permit = capacity.clone().acquire_owned().await;
-            let permit = permit.expect("this semaphore is never closed");
-
-            let mut lanes = batcher.lanes();
-            let (name, lane) = lanes.for_call(&submitted.call);
-            // The call may belong to another lane by now.
-            if Arc::ptr_eq(&lane.capacity, &capacity) {
-                lane.waiting.push_back((submitted, Some(permit)));
-                break name;
-            }
-        };
-
-        if let Some(batch) = batcher.next_batch(lane) {
+        let lane = batcher.enqueue(submitted).await;
+        if let Some(batch) = batcher.reserve_batch(lane) {
             // The batch's first poll runs on this thread, which saves a context switch.
             eager::spawn(&batcher.database.shared().runtime, batch);
         }
@@ -149,18 +145,26 @@ impl<C: Call> Batcher<C> {
 
 impl<C: Call> Lanes<C> {
     /// Returns the lane in which a call queues.
-    fn for_call(&mut self, call: &C) -> (LaneName, &mut Lane<C>) {
+    fn for_call(&mut self, call: &C) -> (LaneId, &mut Lane<C>) {
         // Most calls meet no held transaction, and then need no name.
-        let name = if self.held.is_empty() { None } else { call.lane() };
-        let name = name.filter(|name| self.held.contains_key(&**name));
-        let lane = name.as_deref().and_then(|name| self.held.get_mut(name));
-        (name.map(Cow::into_owned), lane.unwrap_or(&mut self.shared))
+        if !self.named.is_empty()
+            && let Some(name) = call.lane()
+            && let Some(lane) = self.named.get_mut(&*name)
+        {
+            return (LaneId::Named(name.into_owned()), lane);
+        }
+        (LaneId::Shared, &mut self.shared)
     }
 
-    fn get(&mut self, name: Option<&str>) -> Option<&mut Lane<C>> {
-        match name {
-            Some(name) => self.held.get_mut(name),
-            None => Some(&mut self.shared),
+    fn capacity_for(&mut self, call: &C) -> Arc<Semaphore> {
+        let (_, lane) = self.for_call(call);
+        lane.capacity.clone()
+    }
+
+    fn get(&mut self, id: &LaneId) -> Option<&mut Lane<C>> {
+        match id {
+            LaneId::Shared => Some(&mut self.shared),
+            LaneId::Named(name) => self.named.get_mut(name),
         }
     }
 }
@@ -171,29 +175,53 @@ impl<C: Call> Lane<C> {
             capacity: Arc::new(Semaphore::new(database.options().waiting)),
             waiting: VecDeque::new(),
             running_batches: 0,
-            last_batch_was_shared: false,
+            last_batch_had_several_calls: false,
         }
     }
 }
 
 impl<C: Call> BatcherState<C> {
-    fn spawn_next_batch(self: &Arc<Self>, lane: LaneName) {
-        if let Some(batch) = self.next_batch(lane) {
+    /// Waits for capacity in the call's lane, and queues it there.
+    async fn enqueue(&self, submitted: SubmittedCall<C>) -> LaneId {
+        loop {
+            let capacity = self.lanes().capacity_for(&submitted.call);
+            let permit = capacity.clone().acquire_owned().await;
+            let permit = permit.expect("this semaphore is never closed");
+
+            let mut lanes = self.lanes();
+            let (id, lane) = lanes.for_call(&submitted.call);
+            // The call may belong to another lane by now.
+            if Arc::ptr_eq(&lane.capacity, &capacity) {
+                lane.waiting.push_back(QueuedCall {
+                    submitted,
+                    _permit: Some(permit),
+                });
+                return id;
+            }
+        }
+    }
+
+    fn spawn_next_batch(self: &Arc<Self>, lane: LaneId) {
+        if let Some(batch) = self.reserve_batch(lane) {
             self.database.shared().runtime.spawn(batch);
         }
     }
 
-    /// Returns `None` unless calls are waiting and another batch may start.
-    fn next_batch(self: &Arc<Self>, lane: LaneName) -> Option<BoxFuture<'static, ()>> {
-        let most = if lane.is_some() { 1 } else { C::IN_FLIGHT };
+    /// Counts one more batch of the lane as running, and returns the future that runs it. Returns `None` unless calls
+    /// are waiting and another batch may start.
+    fn reserve_batch(self: &Arc<Self>, lane: LaneId) -> Option<BoxFuture<'static, ()>> {
+        let max_batches = match lane {
+            LaneId::Shared => C::IN_FLIGHT,
+            LaneId::Named(_) => 1,
+        };
         let mut lanes = self.lanes();
-        let found = lanes.get(lane.as_deref())?;
-        if found.waiting.is_empty() || found.running_batches == most {
+        let found = lanes.get(&lane)?;
+        if found.waiting.is_empty() || found.running_batches == max_batches {
             return None;
         }
 
         found.running_batches += 1;
-        let last_batch_was_shared = found.last_batch_was_shared;
+        let last_batch_had_several_calls = found.last_batch_had_several_calls;
         drop(lanes);
 
         let mut running = RunningBatch {
@@ -203,7 +231,7 @@ impl<C: Call> BatcherState<C> {
         };
         Some(Box::pin(async move {
             running.was_polled = true;
-            if last_batch_was_shared {
+            if last_batch_had_several_calls {
                 // Yield, so that the callers of the previous batch can submit their next calls in time for this one.
                 tokio::task::yield_now().await;
             }
@@ -215,14 +243,17 @@ impl<C: Call> BatcherState<C> {
     }
 
     /// Queues a blocked call in its named lane, where it can wait without delaying other calls.
-    fn move_to_held_lane(self: &Arc<Self>, submitted: SubmittedCall<C>) {
+    fn move_to_named_lane(self: &Arc<Self>, submitted: SubmittedCall<C>) {
         let name = submitted.call.lane().unwrap_or_default().into_owned();
         let mut lanes = self.lanes();
-        let lane = lanes.held.entry(name.clone());
+        let lane = lanes.named.entry(name.clone());
         let lane = lane.or_insert_with(|| Lane::new(&self.database));
-        lane.waiting.push_back((submitted, None));
+        lane.waiting.push_back(QueuedCall {
+            submitted,
+            _permit: None,
+        });
         drop(lanes);
-        self.spawn_next_batch(Some(name));
+        self.spawn_next_batch(LaneId::Named(name));
     }
 
     /// Ignores poisoning, because a panic cannot leave the lanes half changed.
@@ -234,7 +265,7 @@ impl<C: Call> BatcherState<C> {
 /// One of the batches in flight. Dropping it starts the next of its lane.
 struct RunningBatch<C: Call> {
     batcher: Arc<BatcherState<C>>,
-    lane: LaneName,
+    lane: LaneId,
     was_polled: bool,
 }
 
@@ -243,18 +274,18 @@ impl<C: Call> RunningBatch<C> {
         let mut lanes = self.batcher.lanes();
         let mut weight = 0_usize;
         let mut batch = Vec::new();
-        let Some(lane) = lanes.get(self.lane.as_deref()) else {
+        let Some(lane) = lanes.get(&self.lane) else {
             return batch;
         };
 
         while weight < self.batcher.database.options().max_batch
-            && let Some((submitted, _permit)) = lane.waiting.pop_front()
+            && let Some(QueuedCall { submitted, .. }) = lane.waiting.pop_front()
         {
             weight = weight.saturating_add(submitted.call.weight());
             batch.push(submitted);
         }
 
-        lane.last_batch_was_shared = batch.len() > 1;
+        lane.last_batch_had_several_calls = batch.len() > 1;
         batch
     }
 
@@ -267,7 +298,7 @@ impl<C: Call> RunningBatch<C> {
             Ok(answers) => {
                 debug_assert_eq!(answers.len(), batch.len());
                 for (submitted, answer) in batch.into_iter().zip(answers) {
-                    self.answer(submitted, Ok(answer));
+                    self.answer_or_move(submitted, Ok(answer));
                 }
             }
             // A call with a bad value must not fail the other calls, so each is repeated alone.
@@ -275,12 +306,12 @@ impl<C: Call> RunningBatch<C> {
                 for submitted in batch {
                     let alone = self.execute(&[&submitted.call]).await;
                     let alone = alone.map(|mut answers| answers.pop().expect("each call has an answer"));
-                    self.answer(submitted, alone);
+                    self.answer_or_move(submitted, alone);
                 }
             }
             Err(error) => {
                 for submitted in batch {
-                    self.answer(submitted, Err(error.clone()));
+                    self.answer_or_move(submitted, Err(error.clone()));
                 }
             }
         }
@@ -290,10 +321,15 @@ impl<C: Call> RunningBatch<C> {
     /// lane, a call that would have to wait gets `None`.
     async fn execute(&self, calls: &[&C]) -> Result<Vec<Option<C::Answer>>, Error> {
         let database = &self.batcher.database;
-        if self.lane.is_none() {
-            return C::run_unless_held(database, calls).await;
+        match self.lane {
+            LaneId::Shared => C::run_unless_held(database, calls).await,
+            LaneId::Named(_) => Self::execute_blocked(database, calls).await,
         }
+    }
 
+    /// Waits on the server for the held transaction, once this lane has a permit for that. Until then, it retries
+    /// without waiting, and returns as soon as any of the calls has succeeded.
+    async fn execute_blocked(database: &Database, calls: &[&C]) -> Result<Vec<Option<C::Answer>>, Error> {
         let mut permit = pin!(database.shared().connections.permit_for_lane());
         let mut pause = FIRST_PAUSE;
         loop {
@@ -310,10 +346,10 @@ impl<C: Call> RunningBatch<C> {
     }
 
     /// Sends the answer to the caller. `Ok(None)` means that the call is blocked, and moves it to its named lane.
-    fn answer(&self, submitted: SubmittedCall<C>, answer: Result<Option<C::Answer>, Error>) {
+    fn answer_or_move(&self, submitted: SubmittedCall<C>, answer: Result<Option<C::Answer>, Error>) {
         match answer.transpose() {
             Some(answer) => drop(submitted.caller.send(answer)),
-            None => self.batcher.move_to_held_lane(submitted),
+            None => self.batcher.move_to_named_lane(submitted),
         }
     }
 }
@@ -321,7 +357,7 @@ impl<C: Call> RunningBatch<C> {
 impl<C: Call> Drop for RunningBatch<C> {
     fn drop(&mut self) {
         let mut lanes = self.batcher.lanes();
-        let Some(lane) = lanes.get(self.lane.as_deref()) else {
+        let Some(lane) = lanes.get(&self.lane) else {
             return;
         };
         lane.running_batches -= 1;
@@ -335,15 +371,15 @@ impl<C: Call> Drop for RunningBatch<C> {
         };
 
         let is_empty = lane.waiting.is_empty();
-        let name = self.lane.take();
-        if is_empty && let Some(name) = &name {
-            lanes.held.remove(name);
+        let id = mem::take(&mut self.lane);
+        if is_empty && let LaneId::Named(name) = &id {
+            lanes.named.remove(name);
         }
 
         drop(lanes);
         drop(lost);
         if self.was_polled {
-            self.batcher.spawn_next_batch(name);
+            self.batcher.spawn_next_batch(id);
         }
     }
 }

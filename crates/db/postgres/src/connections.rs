@@ -1,5 +1,6 @@
 //! The connection pool: taking a connection in time, and giving it back or closing it.
-//! `statements.rs` runs single statements on it.
+//! `statements.rs` runs single statements on it. [`Connections`] also has what each statement needs: the schema's name,
+//! the operation timeout and a test's clock.
 //!
 //! # Invariants
 //!
@@ -7,6 +8,7 @@
 //!   leaves the pool.
 //! - Held transactions, and work that waits for them, never occupy the whole pool.
 
+mod sending;
 mod statements;
 
 use std::{
@@ -50,8 +52,7 @@ pub type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 #[derive(Clone)]
 pub(crate) struct Connections {
     pub(crate) pool: Pool,
-    /// `None` behind a pooler (CW-08).
-    preparer: Option<StatementPreparer>,
+    route: Route,
     /// Permits for held transactions, and for work that may wait for one. There are fewer permits than
     /// connections, so that other work can always get a connection.
     wait_permits: Arc<Semaphore>,
@@ -61,13 +62,21 @@ pub(crate) struct Connections {
     tls: Arc<Connector>,
     timeout: Duration,
     schema: Arc<SchemaName>,
-    /// Other encodings reject names that they cannot represent.
+    /// Whether the database's encoding is UTF-8. Others reject channel names that they cannot represent.
     is_utf8: Arc<AtomicBool>,
     /// The clock of a test, which replaces the database's.
     clock: Option<Clock>,
     stats: Arc<Counters>,
     /// The runtime on which cancellations and rollbacks are spawned.
     runtime: Handle,
+}
+
+/// How the connections reach the server (CW-08).
+#[derive(Clone)]
+enum Route {
+    Direct(StatementPreparer),
+    /// The session may change with each transaction, so it keeps neither prepared statements nor settings.
+    Pooler,
 }
 
 struct SchemaName {
@@ -78,41 +87,32 @@ struct SchemaName {
 /// The methods that other crates reach box their futures, so that the driver is compiled here, and not in
 /// each of those crates.
 impl Connections {
-    /// Creates the pool, and connects once to detect a pooler. A pooler's client limit, or a lasting refusal by the
-    /// server, also counts as a pooler. A failure to connect is left for the first operation to report.
+    /// Creates the pool, and connects once to detect a pooler. Any other failure to connect is left for the first
+    /// operation to report.
     pub(crate) fn open<'a>(
         target: &'a Target,
         options: &'a Options,
         stats: Arc<Counters>,
     ) -> BoxFuture<'a, Self> {
         Box::pin(async move {
-            // Try a direct connection, which sends settings at its start and reads one back. A pooler either drops the
-            // settings, which gives `Error::Pooler`, or refuses the connection with an error code. The code of a server
-            // that is only unavailable for now, for example while it starts, is no sign of a pooler.
-            let direct = Self::new(target, options, stats.clone(), Some(StatementPreparer::default()));
-            let is_refused = match timeout(direct.timeout, direct.pool.get()).await {
-                Ok(Err(PoolError::Backend(Error::Pooler))) => true,
-                Ok(Err(PoolError::Backend(error))) => {
-                    error.is_pooler_limit() || error.code().is_some() && !error.is_unavailable()
-                }
+            let route = Route::Direct(StatementPreparer::default());
+            let direct = Self::new(target, options, stats.clone(), route);
+            let has_pooler = match timeout(direct.timeout, direct.pool.get()).await {
+                Ok(Err(PoolError::Backend(error))) => is_sign_of_pooler(&error),
                 _ => false,
             };
 
-            if is_refused {
-                Self::new(target, options, stats, None)
+            if has_pooler {
+                Self::new(target, options, stats, Route::Pooler)
             } else {
                 direct
             }
         })
     }
 
-    fn new(
-        target: &Target,
-        options: &Options,
-        stats: Arc<Counters>,
-        preparer: Option<StatementPreparer>,
-    ) -> Self {
-        let manager = Manager::new(target.clone(), options, preparer.is_none());
+    fn new(target: &Target, options: &Options, stats: Arc<Counters>, route: Route) -> Self {
+        let is_behind_pooler = matches!(route, Route::Pooler);
+        let manager = Manager::new(target.clone(), options, is_behind_pooler);
         // `Lifo` reuses the most recent connection, which is the likeliest to have a statement prepared.
         let pool = Pool::builder(manager)
             .max_size(options.pool_size)
@@ -122,12 +122,12 @@ impl Connections {
 
         // `Options` allows no schema name that would need escaping inside the quotes.
         let quoted = format!("\"{}\"", options.schema);
-        let waiting = options.pool_size - options.reserved();
+        let unreserved = options.pool_size - options.reserved();
         Self {
             pool,
-            preparer,
-            wait_permits: Arc::new(Semaphore::new(waiting)),
-            lane_permits: Arc::new(Semaphore::new((waiting / 2).max(1))),
+            route,
+            wait_permits: Arc::new(Semaphore::new(unreserved)),
+            lane_permits: Arc::new(Semaphore::new((unreserved / 2).max(1))),
             tls: target.tls.clone(),
             timeout: options.operation_timeout,
             schema: Arc::new(SchemaName {
@@ -186,7 +186,7 @@ impl Connections {
     ) -> Result<OwnedSemaphorePermit, Error> {
         match timeout_at(deadline, permits.clone().acquire_owned()).await {
             Ok(permit) => permit.map_err(|_| Error::Closed),
-            Err(_) => Err(self.timed_out(CommitPhase::BeforeCommit)),
+            Err(_) => Err(self.timeout_error(CommitPhase::BeforeCommit)),
         }
     }
 
@@ -205,19 +205,20 @@ impl Connections {
     }
 
     pub(crate) fn is_behind_pooler(&self) -> bool {
-        self.preparer.is_none()
+        matches!(self.route, Route::Pooler)
     }
 
     pub(crate) fn silence(&self) -> SilenceLimits {
         self.pool.manager().silence
     }
 
+    /// Tracks the moves of the primary to another server.
     pub(crate) fn switch_over(&self) -> &SwitchOver {
         &self.pool.manager().switch_over
     }
 
-    /// Returns `true` if the pool's next connection answers that it cannot write.
-    pub(crate) async fn is_read_only(&self) -> bool {
+    /// Asks the pool's next connection, and returns `true` if it answers that it cannot write.
+    pub(crate) async fn probe_read_only(&self) -> bool {
         let deadline = self.deadline();
         let Ok(connection) = self.connection_with(Planner::Any, deadline).await else {
             return false;
@@ -249,13 +250,14 @@ impl Connections {
     ) -> Result<T, Error> {
         timeout(self.timeout, work)
             .await
-            .unwrap_or_else(|_| Err(self.timed_out(CommitPhase::BeforeCommit)))
+            .unwrap_or_else(|_| Err(self.timeout_error(CommitPhase::BeforeCommit)))
     }
 
     pub(crate) fn connection_by(&self, deadline: Instant) -> BoxFuture<'_, Result<PooledConnection, Error>> {
         Box::pin(async move { self.connection_with(Planner::Usual, deadline).await })
     }
 
+    /// Takes a connection whose session is set to this choice of the planner.
     async fn connection_with(&self, planner: Planner, deadline: Instant) -> Result<PooledConnection, Error> {
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
         loop {
@@ -266,7 +268,7 @@ impl Connections {
                 }
                 Ok(Err(PoolError::Backend(error))) => error,
                 Ok(Err(PoolError::Closed)) => return Err(Error::Closed),
-                Ok(Err(_)) | Err(_) => return Err(self.timed_out(CommitPhase::BeforeCommit)),
+                Ok(Err(_)) | Err(_) => return Err(self.timeout_error(CommitPhase::BeforeCommit)),
             };
 
             // The server may allow fewer connections than the pool does. So retry after that refusal, as long as the
@@ -294,11 +296,11 @@ impl Connections {
     /// Cancels the running statement, closes the connection, and returns the error for the timeout.
     pub(crate) fn cancel_timed_out(&self, connection: PooledConnection, phase: CommitPhase) -> Error {
         self.cancel(PooledConnection::detach(connection).client);
-        self.timed_out(phase)
+        self.timeout_error(phase)
     }
 
     /// The error for a missed deadline. The outcome is unknown if the statement could commit.
-    fn timed_out(&self, phase: CommitPhase) -> Error {
+    fn timeout_error(&self, phase: CommitPhase) -> Error {
         let outcome = match phase {
             CommitPhase::BeforeCommit => Outcome::Aborted,
             CommitPhase::Commit => Outcome::Unknown,
@@ -349,4 +351,13 @@ impl Connections {
         self.lane_permits.close();
         self.pool.close();
     }
+}
+
+/// Judges the error of a direct connection, which sends settings at its start and reads one back.
+///
+/// A pooler either drops the settings, which gives `Error::Pooler`, or refuses the connection with an error code. The
+/// code of a server that is only unavailable for now, for example while it starts, is no sign of a pooler.
+fn is_sign_of_pooler(error: &Error) -> bool {
+    let is_lasting_refusal = error.code().is_some() && !error.is_unavailable();
+    matches!(error, Error::Pooler) || error.is_pooler_limit() || is_lasting_refusal
 }

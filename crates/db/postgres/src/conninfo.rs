@@ -3,6 +3,7 @@
 //! The URL takes precedence, then a service file, then the `PG*` variables.
 
 mod files;
+mod parameters;
 mod url;
 
 use std::{collections::BTreeMap, env, path::PathBuf, time::Duration};
@@ -10,93 +11,8 @@ use std::{collections::BTreeMap, env, path::PathBuf, time::Duration};
 use esker_db_api::parse_duration;
 
 pub(crate) use self::files::{PasswordFile, PasswordKey};
+use self::parameters::{UNSUPPORTED, is_known, name_with_variable};
 use crate::{Error, Options, system::USER_FILES};
-
-/// libpq's parameters, each with its environment variable, or with `""` if it has none.
-const PARAMETERS: &[(&str, &str)] = &[
-    ("application_name", "PGAPPNAME"),
-    ("channel_binding", "PGCHANNELBINDING"),
-    ("connect_timeout", "PGCONNECT_TIMEOUT"),
-    ("dbname", "PGDATABASE"),
-    ("fallback_application_name", ""),
-    ("gssencmode", "PGGSSENCMODE"),
-    ("host", "PGHOST"),
-    ("hostaddr", "PGHOSTADDR"),
-    ("keepalives", ""),
-    ("keepalives_count", ""),
-    ("keepalives_idle", ""),
-    ("keepalives_interval", ""),
-    ("load_balance_hosts", "PGLOADBALANCEHOSTS"),
-    ("min_protocol_version", "PGMINPROTOCOLVERSION"),
-    ("options", "PGOPTIONS"),
-    ("passfile", "PGPASSFILE"),
-    ("password", "PGPASSWORD"),
-    ("port", "PGPORT"),
-    ("service", "PGSERVICE"),
-    ("ssl_max_protocol_version", "PGSSLMAXPROTOCOLVERSION"),
-    ("ssl_min_protocol_version", "PGSSLMINPROTOCOLVERSION"),
-    ("sslcert", "PGSSLCERT"),
-    ("sslcertmode", "PGSSLCERTMODE"),
-    ("sslcrl", "PGSSLCRL"),
-    ("sslkey", "PGSSLKEY"),
-    ("sslmode", "PGSSLMODE"),
-    ("sslnegotiation", "PGSSLNEGOTIATION"),
-    ("sslrootcert", "PGSSLROOTCERT"),
-    ("sslsni", "PGSSLSNI"),
-    ("target_session_attrs", "PGTARGETSESSIONATTRS"),
-    ("tcp_user_timeout", ""),
-    ("user", "PGUSER"),
-];
-
-/// Parameters that make no difference here: the driver always speaks UTF-8 and the oldest protocol, compresses nothing, logs no
-/// keys, and knows neither Kerberos nor OAuth.
-const IGNORED_PARAMETERS: &[&str] = &[
-    "client_encoding",
-    "gssdelegation",
-    "gsslib",
-    "krbsrvname",
-    "max_protocol_version",
-    "oauth_client_id",
-    "oauth_client_secret",
-    "oauth_issuer",
-    "oauth_scope",
-    "sslcompression",
-    "sslkeylogfile",
-];
-
-/// Parameters whose protection Esker cannot give, each with its variable and a remedy. Ignoring them would be unsafe.
-const UNSUPPORTED: &[(&str, &str, &str)] = &[
-    (
-        "require_auth",
-        "PGREQUIREAUTH",
-        "use channel_binding=require or sslmode=verify-full instead",
-    ),
-    (
-        "requirepeer",
-        "PGREQUIREPEER",
-        "put the socket into a folder that only the server can write to",
-    ),
-    (
-        "sslcrldir",
-        "PGSSLCRLDIR",
-        "put the lists into one file, and name it with sslcrl",
-    ),
-    (
-        "sslpassword",
-        "",
-        "decrypt the key with `openssl pkey -in KEY -out PLAIN`, and use `sslkey=PLAIN` without sslpassword",
-    ),
-];
-
-/// The parameters that Esker adds to libpq's.
-const ESKER_PARAMETERS: &[&str] = &[
-    "listener",
-    "migrate",
-    "pool_size",
-    "prefer_schema",
-    "schema",
-    "silence_timeout",
-];
 
 /// The longest duration that may be given with a unit. Some timeouts are passed on as milliseconds in 31 bits.
 const MAX_DURATION: Duration = Duration::from_hours(24 * 24);
@@ -153,13 +69,7 @@ impl Conninfo {
             }
         }
 
-        let unsupported = UNSUPPORTED.iter().map(|(name, variable, _)| (*name, *variable));
-        for (name, variable_name) in PARAMETERS
-            .iter()
-            .copied()
-            .chain(unsupported)
-            .filter(|(_, variable_name)| !variable_name.is_empty())
-        {
+        for (name, variable_name) in parameters::with_variables() {
             if let Some(value) = variable(variable_name) {
                 info.values.entry(name.to_owned()).or_insert(value);
             }
@@ -171,18 +81,22 @@ impl Conninfo {
                 .or_insert_with(|| "require".into());
         }
 
-        info.check()?;
+        info.refuse_unusable()?;
         Ok(info)
     }
 
-    /// Refuses unsupported and unknown parameters.
-    fn check(&self) -> Result<(), Error> {
-        if let Some((name, _, remedy)) = UNSUPPORTED.iter().find(|(name, ..)| self.get(name).is_some()) {
+    fn refuse_unusable(&self) -> Result<(), Error> {
+        if let Some(parameter) = UNSUPPORTED
+            .iter()
+            .find(|parameter| self.get(parameter.name).is_some())
+        {
             return Err(Error::Url(format!(
-                "cannot be used: {} is not supported; {remedy}",
-                name_with_variable(name)
+                "cannot be used: {} is not supported; {}",
+                name_with_variable(parameter.name),
+                parameter.remedy
             )));
         }
+        // The driver speaks only this version, so any other value is an error.
         self.choice("min_protocol_version", &[("3.0", ())])?;
         match self.values.keys().find(|name| !is_known(name)) {
             Some(name) => Err(Error::Url(format!("has an unknown parameter: {name}"))),
@@ -204,7 +118,7 @@ impl Conninfo {
             .map_or_else(Vec::new, |list| list.split(',').map(str::trim).collect())
     }
 
-    /// The value of a parameter that has a few choices.
+    /// The meaning of a parameter's value. `choices` has each allowed spelling with its meaning.
     pub(crate) fn choice<T: Copy>(&self, name: &str, choices: &[(&str, T)]) -> Result<Option<T>, Error> {
         let Some(value) = self.get(name) else {
             return Ok(None);
@@ -233,11 +147,15 @@ impl Conninfo {
         Ok(number.filter(|number| *number > 0).map(i32::unsigned_abs))
     }
 
-    /// The value of a parameter that is a duration, such as `5s` (RELAY-92). `plain` converts a number without a unit.
+    /// The value of a parameter that is a duration, such as `5s` (RELAY-92). `from_number` converts a number without a unit.
     /// Zero and less give `None`, which selects the default.
-    pub(crate) fn duration(&self, name: &str, plain: fn(u32) -> Duration) -> Result<Option<Duration>, Error> {
+    pub(crate) fn duration(
+        &self,
+        name: &str,
+        from_number: fn(u32) -> Duration,
+    ) -> Result<Option<Duration>, Error> {
         if let Ok(number) = self.number(name) {
-            return Ok(number.map(plain));
+            return Ok(number.map(from_number));
         }
         let invalid = |why| Error::Url(format!("has an invalid {}: {why}", name_with_variable(name)));
         let duration = parse_duration(self.get(name).unwrap_or_default(), "s").map_err(invalid)?;
@@ -265,30 +183,5 @@ impl Conninfo {
             path: self.get("passfile").map(PathBuf::from).or_else(usual)?,
             key,
         })
-    }
-}
-
-fn is_known(name: &str) -> bool {
-    let mut names = PARAMETERS
-        .iter()
-        .map(|(name, _)| name)
-        .chain(UNSUPPORTED.iter().map(|(name, ..)| name));
-    names.any(|known| *known == name)
-        || IGNORED_PARAMETERS.contains(&name)
-        || ESKER_PARAMETERS.contains(&name)
-}
-
-/// A parameter's name for an error message, because its value may have come from the environment.
-fn name_with_variable(name: &str) -> String {
-    let all = PARAMETERS
-        .iter()
-        .copied()
-        .chain(UNSUPPORTED.iter().map(|(name, variable, _)| (*name, *variable)));
-    match all
-        .filter(|(_, variable)| !variable.is_empty())
-        .find(|(known, _)| *known == name)
-    {
-        Some((_, variable)) => format!("{name} (or {variable})"),
-        None => name.to_owned(),
     }
 }

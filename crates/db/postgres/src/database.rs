@@ -72,43 +72,11 @@ impl Database {
 
             let stats = Arc::new(Counters::default());
             let connections = Connections::open(&main, &options, stats.clone()).await;
-            if !main.migrates && !schemas.is_empty() {
-                let versions = schema::read_versions(&connections).await?;
-                if !schema::pending(&options.schema, &versions, schemas)?.is_empty() {
-                    return Err(Error::NotMigrated(options.schema));
-                }
-            }
-            schema::migrate(&connections, schemas, options.create && main.migrates).await?;
+            prepare_tables(&connections, &main, &options, schemas).await?;
 
             let shared = Arc::new(Shared::new(connections, options, stats));
             let listener = Listener::start(&shared, listener_target).await?;
-
-            // The background tasks end with the handle.
-            let runtime = &shared.runtime;
-            let stop = &shared.stop;
-            let deferred_indexes = schemas
-                .iter()
-                .flat_map(|schema| schema.indexes)
-                .copied()
-                .collect();
-            runtime.spawn(indexes::build(
-                shared.connections.clone(),
-                deferred_indexes,
-                shared.stats.clone(),
-                stop.clone(),
-            ));
-            let following = switch_over::follow(shared.connections.clone(), main, shared.options.heartbeat);
-            runtime.spawn(stop.clone().run_until_cancelled_owned(following));
-            let shrinking = idle::shrink(shared.connections.pool.clone());
-            runtime.spawn(stop.clone().run_until_cancelled_owned(shrinking));
-            runtime.spawn(shared.wakes.clone().run(stop.clone()));
-            runtime.spawn(shared.commits.clone().run(stop.clone()));
-            runtime.spawn(vacuum::run(
-                shared.dead_rows.clone(),
-                shared.connections.clone(),
-                shared.stats.clone(),
-                stop.clone(),
-            ));
+            spawn_background_tasks(&shared, main, schemas);
 
             Ok(Self {
                 handle: Arc::new(Handle { shared, listener }),
@@ -212,8 +180,8 @@ impl Database {
         self.shared().wakes.wake(channels);
     }
 
-    /// Returns whether a joined transaction should notify in its own commit. Many notifying commits slow each
-    /// other down, so under load this returns `false`. Use [`wake_after`](Self::wake_after) then.
+    /// Counts a commit of a joined transaction, and returns whether it should notify by itself. Many notifying commits
+    /// slow each other down, so under load this returns `false`. Use [`wake_after`](Self::wake_after) then.
     pub fn should_notify(&self) -> bool {
         self.shared().commits.should_notify()
     }
@@ -248,7 +216,7 @@ impl Database {
         Ok(())
     }
 
-    /// Returns the arguments of the `pg_notify` calls with which a joined transaction sends this
+    /// Returns the channel and the payload of each `pg_notify` call with which a joined transaction sends this
     /// notification.
     pub fn notifications(&self, channel: &Channel, payload: &[u8]) -> Result<Vec<[String; 2]>, Error> {
         let name = self.shared().connections.channel_name(channel);
@@ -310,7 +278,7 @@ impl Database {
 
     /// The counters since the handle was opened.
     pub fn stats(&self) -> Stats {
-        self.shared().stats.stats(self.handle.listener.channels())
+        self.shared().stats.stats(self.handle.listener.channel_count())
     }
 
     /// Ends the handle for all its clones: refuses new operations ([`Error::Closed`]), waits for those under way, and closes
@@ -338,6 +306,53 @@ impl Database {
     pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.handle.shared
     }
+}
+
+/// Creates or upgrades the tables. If the URL forbids that (DB-29), this fails unless they are up to date.
+async fn prepare_tables(
+    connections: &Connections,
+    target: &Target,
+    options: &Options,
+    schemas: &[Schema],
+) -> Result<(), Error> {
+    if !target.migrates && !schemas.is_empty() {
+        let versions = schema::read_versions(connections).await?;
+        if !schema::pending(&options.schema, &versions, schemas)?.is_empty() {
+            return Err(Error::NotMigrated(options.schema.clone()));
+        }
+    }
+    let may_create = options.create && target.migrates;
+    schema::migrate(connections, schemas, may_create).await
+}
+
+/// Spawns the tasks that build deferred indexes, follow the primary, shrink the pool, send wakes and vacuum. They end
+/// with the handle.
+fn spawn_background_tasks(shared: &Shared, main: Target, schemas: &[Schema]) {
+    let runtime = &shared.runtime;
+    let stop = &shared.stop;
+    let deferred_indexes = schemas
+        .iter()
+        .flat_map(|schema| schema.indexes)
+        .copied()
+        .collect();
+    runtime.spawn(indexes::build(
+        shared.connections.clone(),
+        deferred_indexes,
+        shared.stats.clone(),
+        stop.clone(),
+    ));
+    let following = switch_over::follow(shared.connections.clone(), main, shared.options.heartbeat);
+    runtime.spawn(stop.clone().run_until_cancelled_owned(following));
+    let shrinking = idle::shrink(shared.connections.pool.clone());
+    runtime.spawn(stop.clone().run_until_cancelled_owned(shrinking));
+    runtime.spawn(shared.wakes.clone().run(stop.clone()));
+    runtime.spawn(shared.commits.clone().run(stop.clone()));
+    runtime.spawn(vacuum::run(
+        shared.dead_rows.clone(),
+        shared.connections.clone(),
+        shared.stats.clone(),
+        stop.clone(),
+    ));
 }
 
 impl fmt::Debug for Database {

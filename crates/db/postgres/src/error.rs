@@ -10,15 +10,6 @@ use crate::{
     tls,
 };
 
-/// Adds advice if the role may not change the tables.
-fn migration_text(cause: &tokio_postgres::Error) -> String {
-    if cause.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) {
-        format!("{}; {MIGRATE_ADVICE}", text(cause))
-    } else {
-        text(cause)
-    }
-}
-
 /// An operation on the database failed.
 ///
 /// It can be cloned, because the failure of a batch is the answer to every call in it. The text includes the driver's
@@ -49,7 +40,7 @@ pub enum Error {
         reason: String,
     },
     /// The server could not be reached, or refused the connection. Nothing was done.
-    #[error("connecting to Postgres: {}", text(.0))]
+    #[error("connecting to Postgres: {}", describe(.0))]
     Connect(Arc<tokio_postgres::Error>),
     /// None of the URL's servers is available in the role that `target_session_attrs` asks for. The text has the reason for each.
     #[error("connecting to Postgres: {0}")]
@@ -75,7 +66,7 @@ pub enum Error {
         after: Duration,
     },
     /// A statement failed.
-    #[error("Postgres: {}", text(.cause))]
+    #[error("Postgres: {}", describe(.cause))]
     Statement {
         /// The driver's error, with the server's own inside.
         cause: Arc<tokio_postgres::Error>,
@@ -85,7 +76,7 @@ pub enum Error {
     /// An upgrade failed. The schema is as it was.
     #[error(
         "upgrading the {component} tables in schema {schema} to version {version}: {}",
-        migration_text(.cause)
+        describe_migration(.cause)
     )]
     Migration {
         /// The schema.
@@ -118,7 +109,7 @@ pub enum Error {
     #[error("there is no store in the schema {0} of this database; check the URL, or {MIGRATE_ADVICE}")]
     NoSchema(String),
     /// The schema is missing, and this role may not create it.
-    #[error("Postgres: {}; have an administrator run `{statement}` in this database", text(.cause))]
+    #[error("Postgres: {}; have an administrator run `{statement}` in this database", describe(.cause))]
     #[non_exhaustive]
     SchemaDenied {
         /// The statement that creates the schema for this role.
@@ -320,7 +311,7 @@ fn is_certainly_undone(error: &tokio_postgres::Error) -> bool {
 }
 
 /// Describes an error of the driver, whose `Display` prints only "db error" for anything that the server reports.
-pub(crate) fn text(error: &tokio_postgres::Error) -> String {
+pub(crate) fn describe(error: &tokio_postgres::Error) -> String {
     if let Some(cause) = tls::cause(error) {
         return cause;
     }
@@ -344,6 +335,15 @@ pub(crate) fn text(error: &tokio_postgres::Error) -> String {
             },
             None => error.to_string(),
         },
+    }
+}
+
+/// Like [`describe`], with advice if the role may not change the tables.
+fn describe_migration(cause: &tokio_postgres::Error) -> String {
+    if cause.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) {
+        format!("{}; {MIGRATE_ADVICE}", describe(cause))
+    } else {
+        describe(cause)
     }
 }
 

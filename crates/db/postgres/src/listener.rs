@@ -7,31 +7,26 @@
 //! - Otherwise it polls ([`ListenerTask::poll`]): it wakes all listeners at intervals, and later tries to listen again.
 //!
 //! Postgres keeps no notifications for a lost connection. So after reconnecting, which a switch-over also causes, the
-//! task first listens to every channel again, and then wakes all listeners.
+//! task first listens to every channel again (`connecting.rs`), and then wakes all listeners.
 
+mod connecting;
 mod session;
 
 use std::{
     collections::HashMap,
+    ops::ControlFlow,
     sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
-use esker_db_api::{Backoff, Channel, RESERVED, WakeHub, WakeReceiver};
+use esker_db_api::{Channel, RESERVED, WakeHub, WakeReceiver};
 use tokio::{
     sync::{mpsc, oneshot, watch},
-    time::{interval, sleep, timeout},
+    time::{error::Elapsed, interval, sleep, timeout},
 };
-use tokio_postgres::types::Type;
 
 use self::session::ListeningSession;
-use crate::{
-    Error, presence,
-    shared::Shared,
-    switch_over,
-    target::Target,
-    timeouts::{self, SettingScope},
-};
+use crate::{Error, shared::Shared, switch_over, target::Target};
 
 /// The way in which wakes of other processes arrive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,8 +99,7 @@ impl Listener {
         })
     }
 
-    /// The number of channels that are registered for listening.
-    pub(crate) fn channels(&self) -> usize {
+    pub(crate) fn channel_count(&self) -> usize {
         self.channels.lock().len()
     }
 
@@ -154,6 +148,7 @@ impl ListenerTask {
         ready: oneshot::Sender<Result<(), Error>>,
     ) {
         let stop = self.shared.stop.clone();
+        // This changes whenever another server becomes the primary.
         let mut switch_overs = self.shared.connections.switch_over().generations();
         let work = async {
             let mut session = match self.connect().await {
@@ -184,134 +179,19 @@ impl ListenerTask {
         }
     }
 
-    /// Opens a connection and probes it. Returns `None` if it cannot receive notifications.
-    async fn connect(&self) -> Result<Option<ListeningSession>, Error> {
-        let connections = &self.shared.connections;
-        let recovery = connections.read("SELECT pg_is_in_recovery()", &[]).await?;
-        let is_standby = recovery.first().is_some_and(|row| row.get(0));
-        let was_standby = self.shared.is_standby.swap(is_standby, Relaxed);
-        if is_standby != was_standby {
-            // The pool may now have connections to both the former and the new primary.
-            connections.switch_over().report_read_only();
-        }
-        if is_standby {
-            self.mode.send_replace(WakeMode::Polling);
-            return Ok(None);
-        }
-
-        let mut switch_overs = connections.switch_over().generations();
-        let mut session = ListeningSession::open(self).await?;
-        connections
-            .with_timeout(session.listen(vec![self.probe_channel.clone()]))
-            .await?;
-
-        let limit = self.shared.options.probe_timeout;
-        // The probe uses another connection, as a pooler may deliver a notification only to its sender.
-        connections
-            .write(PROBE, &[(&self.probe_channel, Type::TEXT)])
-            .await?;
-        let arrival = tokio::select! {
-            arrival = timeout(limit, session.probe_arrived.notified()) => arrival,
-            // After a switch-over, the probe may have gone to another server than the one this connection listens to.
-            // The switch-over also ends the polling, so the next attempt follows at once.
-            _ = switch_overs.changed() => {
-                self.mode.send_replace(WakeMode::Polling);
-                return Ok(None);
-            }
-        };
-        if arrival.is_err() {
-            self.mode.send_replace(WakeMode::Polling);
-            tracing::warn!(
-                ?limit,
-                "no notification arrived, so waiters fall back to polling; set `listener` to a URL that \
-                 connects directly to Postgres"
-            );
-            return Ok(None);
-        }
-
-        // A notification has arrived, so no pooler shares this session with other clients, and its settings may be
-        // changed. The server must not close it for being idle, but should end it if this process goes silent.
-        // It can also hold the lock that shows the store to be in use.
-        let set_timeouts = async {
-            let announce = presence::announce(connections.schema());
-            let script = format!("{}; {announce}", timeouts::STAY_OPEN);
-            session.client.batch_execute(&script).await?;
-            Ok(connections
-                .silence()
-                .apply(&session.client, SettingScope::Session)
-                .await?)
-        };
-        connections.with_timeout(set_timeouts).await?;
-        self.forget_unused();
-        connections
-            .with_timeout(session.listen(self.channels.names()))
-            .await?;
-        self.mode.send_replace(WakeMode::Listening);
-        Ok(Some(session))
-    }
-
-    /// Reconnects until it succeeds. Requests are completed at once meanwhile, because every listener is
-    /// woken afterwards.
-    /// Returns `None` if the new connection cannot receive notifications.
-    async fn reconnect(&self, requests: &mut mpsc::Receiver<ListenRequest>) -> Option<ListeningSession> {
-        self.mode.send_if_modified(|mode| {
-            let lost = *mode == WakeMode::Listening;
-            if lost {
-                *mode = WakeMode::Reconnecting;
-            }
-            lost
-        });
-
-        let mut wait = Duration::ZERO;
-        let mut backoff = Backoff::default();
-        loop {
-            let pause = sleep(wait);
-            let attempt = async {
-                pause.await;
-                self.connect().await
-            };
-            tokio::pin!(attempt);
-            let connected = loop {
-                tokio::select! {
-                    connected = &mut attempt => break connected,
-                    Some(request) = requests.recv() => self.complete_unlistened(request),
-                }
-            };
-
-            // Channels that were requested meanwhile are listened to before anybody is woken.
-            let connected = match connected {
-                Ok(Some(mut session)) => {
-                    let listening = session.listen(self.channels.names());
-                    let listening = self.shared.connections.with_timeout(listening).await;
-                    listening.map(|()| Some(session))
-                }
-                other => other,
-            };
-
-            match connected {
-                Ok(session) => return session,
-                Err(error) => tracing::warn!(%error, "cannot open the listening connection"),
-            }
-            wait = backoff.pause();
-        }
-    }
-
     /// Listens to the requested channels until the connection ends or does not answer, or the primary moves.
-    ///
-    /// At each heartbeat, it stops listening to unused channels, and checks that the server is still the primary.
     async fn serve(
         &self,
         mut session: ListeningSession,
         requests: &mut mpsc::Receiver<ListenRequest>,
         switch_overs: &mut watch::Receiver<u64>,
     ) {
-        let heartbeat = self.shared.options.heartbeat;
-        let mut ticks = interval(heartbeat);
+        let mut ticks = interval(self.shared.options.heartbeat);
         // An interval's first tick would come at once.
         ticks.reset();
 
         loop {
-            tokio::select! {
+            let flow = tokio::select! {
                 _ = switch_overs.changed() => return,
                 _ = &mut session.ended => return tracing::warn!("the listening connection was lost"),
                 Some(request) = requests.recv() => {
@@ -319,40 +199,52 @@ impl ListenerTask {
                     while let Ok(request) = requests.try_recv() {
                         all.push(request);
                     }
-
-                    let names = all.iter().map(|request| self.register(&request.channel)).collect();
-                    let listening = async {
-                        session.listen(names).await?;
-                        // A new receiver must not get a notification that was committed before its request (CW-01).
-                        session.catch_up(&self.probe_channel).await
-                    };
-                    let listening = timeout(heartbeat, listening).await;
-
-                    // Callers may go on even after a failure: the next connection listens to their channels,
-                    // and then wakes them.
-                    for request in all {
-                        request.complete(&self.shared.wakes.hub);
-                    }
-                    match listening {
-                        Ok(Ok(())) => {}
-                        Ok(Err(error)) => return tracing::warn!(%error, "the listening connection failed"),
-                        Err(_) => return tracing::warn!("the listening connection is not responding"),
-                    }
+                    self.listen_and_complete(&mut session, all).await
                 }
-                _ = ticks.tick() => {
-                    let beat = async {
-                        session.unlisten(self.forget_unused()).await?;
-                        self.is_on_former_primary(&session).await
-                    };
-                    match timeout(heartbeat, beat).await {
-                        Ok(Ok(false)) => {}
-                        Ok(Ok(true)) => return self.shared.connections.switch_over().report_read_only(),
-                        Ok(Err(error)) => return tracing::warn!(%error, "the listening connection failed"),
-                        Err(_) => return tracing::warn!("the listening connection is not responding"),
-                    }
-                }
+                _ = ticks.tick() => self.heartbeat(&mut session).await,
+            };
+            if flow.is_break() {
+                return;
             }
         }
+    }
+
+    /// Runs `LISTEN` for the requests' channels, and answers the callers. Breaks if the connection has failed.
+    async fn listen_and_complete(
+        &self,
+        session: &mut ListeningSession,
+        requests: Vec<ListenRequest>,
+    ) -> ControlFlow<()> {
+        let names = requests
+            .iter()
+            .map(|request| self.register(&request.channel))
+            .collect();
+        let listening = async {
+            session.listen(names).await?;
+            // A new receiver must not get a notification that was committed before its request (CW-01).
+            session.catch_up(&self.probe_channel).await
+        };
+        let listened = timeout(self.shared.options.heartbeat, listening).await;
+
+        // Callers may go on even after a failure: the next connection listens to their channels, and then wakes them.
+        for request in requests {
+            request.complete(&self.shared.wakes.hub);
+        }
+        break_on_failure(listened)
+    }
+
+    /// Stops listening to unused channels. Breaks if the connection has failed, or its server is no longer the primary.
+    async fn heartbeat(&self, session: &mut ListeningSession) -> ControlFlow<()> {
+        let beat = async {
+            session.unlisten(self.forget_unused()).await?;
+            self.is_on_former_primary(session).await
+        };
+        let has_primary_moved = break_on_failure(timeout(self.shared.options.heartbeat, beat).await)?;
+        if has_primary_moved {
+            self.shared.connections.switch_over().report_read_only();
+            return ControlFlow::Break(());
+        }
+        ControlFlow::Continue(())
     }
 
     /// Returns `true` if the session is on a former primary: it is read-only, while a new connection can write. The
@@ -384,7 +276,7 @@ impl ListenerTask {
                     self.shared.stats.polls.increment();
                     self.shared.wakes.hub.wake_all();
                 }
-                Some(request) = requests.recv() => self.complete_unlistened(request),
+                Some(request) = requests.recv() => self.complete_without_listening(request),
             }
         }
     }
@@ -397,7 +289,7 @@ impl ListenerTask {
     }
 
     /// Answers the caller without running `LISTEN`. The next connection does that.
-    fn complete_unlistened(&self, request: ListenRequest) {
+    fn complete_without_listening(&self, request: ListenRequest) {
         self.register(&request.channel);
         request.complete(&self.shared.wakes.hub);
     }
@@ -410,4 +302,14 @@ impl ListenerTask {
             .map(|(name, _)| name)
             .collect()
     }
+}
+
+/// Logs a warning and breaks if a request on the listening connection has failed or timed out.
+fn break_on_failure<T>(answer: Result<Result<T, Error>, Elapsed>) -> ControlFlow<(), T> {
+    match answer {
+        Ok(Ok(value)) => return ControlFlow::Continue(value),
+        Ok(Err(error)) => tracing::warn!(%error, "the listening connection failed"),
+        Err(_) => tracing::warn!("the listening connection is not responding"),
+    }
+    ControlFlow::Break(())
 }

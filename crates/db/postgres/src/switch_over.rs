@@ -52,7 +52,7 @@ impl SwitchOver {
 pub(crate) async fn follow(connections: Connections, target: Target, heartbeat: Duration) {
     let state = connections.switch_over();
     loop {
-        if !state.is_reported_within(heartbeat).await && !connections.is_read_only().await {
+        if !state.is_reported_within(heartbeat).await && !connections.probe_read_only().await {
             continue;
         }
 

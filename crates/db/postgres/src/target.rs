@@ -32,7 +32,7 @@ pub(crate) type Link = Connection<Socket, <Maker as MakeTlsConnect<Socket>>::Str
 
 const ROLE_QUERY: &str = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only')::boolean";
 
-/// The servers and the database to connect to.
+/// A parsed URL: the servers and the database to connect to, and the settings that only a URL can give.
 #[derive(Debug, Clone)]
 pub(crate) struct Target {
     servers: Vec<Server>,
@@ -71,6 +71,25 @@ enum Attempt {
     WrongRole,
     Failed(tokio_postgres::Error),
     TimedOut,
+}
+
+impl Attempt {
+    fn was_silent(&self) -> bool {
+        match self {
+            Self::Connected(_) | Self::WrongRole => false,
+            Self::Failed(error) => is_unreachable(error),
+            Self::TimedOut => true,
+        }
+    }
+
+    /// Returns `true` if the server has accepted or refused the connection, so that its other addresses are not tried.
+    fn is_final(&self) -> bool {
+        match self {
+            Self::Connected(_) => true,
+            Self::Failed(error) => error.code().is_some() || crate::tls::cause(error).is_some(),
+            Self::WrongRole | Self::TimedOut => false,
+        }
+    }
 }
 
 impl From<Result<Option<Connected>, tokio_postgres::Error>> for Attempt {
@@ -118,7 +137,7 @@ impl Target {
     }
 
     /// Finds out in the background whether silent servers are back, so that they regain their places.
-    fn check_silent_servers(&self) {
+    fn spawn_checks_of_silent_servers(&self) {
         for server in &self.servers {
             // Only one caller in each interval gets `true`. A check takes at most two time limits: one to connect, and
             // one to close.
@@ -139,7 +158,7 @@ impl Target {
 
     /// Connects to the first server that has an acceptable role.
     pub(crate) async fn connect(&self) -> Result<Connected, Error> {
-        self.check_silent_servers();
+        self.spawn_checks_of_silent_servers();
 
         let mut lasting_refusal = None;
         let mut reasons = Vec::new();
@@ -154,8 +173,9 @@ impl Target {
                 Attempt::Connected(connected) => return Ok(*connected),
                 Attempt::WrongRole => format!("it is not {}", role.describe()),
                 Attempt::Failed(error) => {
-                    let reason = crate::error::text(&error);
+                    let reason = crate::error::describe(&error);
                     let error = Error::connect(error);
+                    // The error of a single server is returned as it is.
                     if self.servers.len() == 1 || !error.is_unavailable() {
                         lasting_refusal.get_or_insert(error);
                     } else if error.is_connection_limit() {
@@ -225,12 +245,7 @@ impl Server {
             Err(_) => Attempt::TimedOut,
         };
 
-        let was_silent = match &attempt {
-            Attempt::Connected(_) | Attempt::WrongRole => false,
-            Attempt::Failed(error) => is_unreachable(error),
-            Attempt::TimedOut => true,
-        };
-        silent_servers::record(&self.key, was_silent);
+        silent_servers::record(&self.key, attempt.was_silent());
         attempt
     }
 
@@ -254,12 +269,7 @@ impl Server {
             )
             .await
             .map_or(Attempt::TimedOut, Attempt::from);
-            let is_final = match &attempt {
-                Attempt::Connected(_) => true,
-                Attempt::Failed(error) => error.code().is_some() || crate::tls::cause(error).is_some(),
-                Attempt::WrongRole | Attempt::TimedOut => false,
-            };
-            if is_final {
+            if attempt.is_final() {
                 break;
             }
         }
@@ -277,29 +287,7 @@ impl Server {
         if let Some(address) = address {
             config.hostaddr(address);
         }
-        let attempt = async |mode| config.clone().ssl_mode(mode).connect(tls.maker()).await;
-        // Either the handshake failed, or `pg_hba.conf` wants the other mode.
-        let is_about_tls = |error: &tokio_postgres::Error| {
-            crate::tls::cause(error).is_some()
-                || error.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION)
-        };
-
-        let (client, mut connection) = match (attempt(self.ssl_mode).await, self.fallback_ssl_mode) {
-            (Err(error), Some(other)) if is_about_tls(&error) => {
-                let Ok(connected) = attempt(other).await else {
-                    return Err(error);
-                };
-                if let Some(cause) = crate::tls::cause(&error) {
-                    tracing::warn!(
-                        server = self.name,
-                        cause,
-                        "connected without TLS, which sslmode=prefer allows"
-                    );
-                }
-                connected
-            }
-            (connected, _) => connected?,
-        };
+        let (client, mut connection) = self.log_in(&config, tls).await?;
         if role == Role::Any {
             return Ok(Some((client, connection)));
         }
@@ -322,6 +310,33 @@ impl Server {
             Role::ReadOnly => is_read_only,
         };
         Ok(has_role.then_some((client, connection)))
+    }
+
+    /// Connects in the server's `ssl_mode`, and then in the fallback mode if the server has refused the first.
+    async fn log_in(&self, config: &Config, tls: &Connector) -> Result<Connected, tokio_postgres::Error> {
+        let attempt = async |mode| config.clone().ssl_mode(mode).connect(tls.maker()).await;
+        // Either the handshake failed, or `pg_hba.conf` wants the other mode.
+        let is_about_tls = |error: &tokio_postgres::Error| {
+            crate::tls::cause(error).is_some()
+                || error.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION)
+        };
+
+        match (attempt(self.ssl_mode).await, self.fallback_ssl_mode) {
+            (Err(error), Some(other)) if is_about_tls(&error) => {
+                let Ok(connected) = attempt(other).await else {
+                    return Err(error);
+                };
+                if let Some(cause) = crate::tls::cause(&error) {
+                    tracing::warn!(
+                        server = self.name,
+                        cause,
+                        "connected without TLS, which sslmode=prefer allows"
+                    );
+                }
+                Ok(connected)
+            }
+            (connected, _) => connected,
+        }
     }
 }
 

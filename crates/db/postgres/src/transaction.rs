@@ -3,6 +3,9 @@
 //! Requests are pipelined to save round trips: `BEGIN` goes out with the first statements, and
 //! `COMMIT` with the last.
 //!
+//! A short transaction has a brief idle timeout. While this process is alive, a task *pings* its connection, which
+//! restarts that timer.
+//!
 //! # Invariants
 //!
 //! - Each transaction has an idle timeout on the server, so its locks are freed even if this
@@ -45,8 +48,9 @@ pub struct HeldTransaction {
     shared: Arc<Shared>,
     /// `None` after the connection was closed or returned.
     connection: Option<PooledConnection>,
-    /// Only a short transaction has them.
+    /// `Some` while the transaction is short and has its connection.
     pings: Option<Pings>,
+    /// The server's idle timeout, for [`Error::Ended`].
     idle_limit: Duration,
     /// From `Connections::permit_to_wait`. It is released after the connection.
     wait_permit: Option<OwnedSemaphorePermit>,
@@ -65,6 +69,7 @@ pub enum TransactionMode {
     Snapshot,
 }
 
+/// A template and its parameters.
 type Query<'q> = (&'q str, &'q [Parameter<'q>]);
 
 /// A transaction, and the rows of each of its first queries.
@@ -102,8 +107,8 @@ pub fn hold_longer(transaction: &mut HeldTransaction) {
 }
 
 impl HeldTransaction {
-    /// Begins a transaction. `settings` has `SET LOCAL` statements, or is empty. A transaction that may block others,
-    /// or be blocked by them, needs a permit.
+    /// Begins a transaction. `settings` has `SET LOCAL` statements, or is empty. A transaction that is held, or may wait
+    /// for a held one, needs a `wait_permit`, so that such transactions cannot take the whole pool.
     pub(crate) async fn begin(
         shared: &Arc<Shared>,
         mode: TransactionMode,
@@ -143,7 +148,7 @@ impl HeldTransaction {
                     .await
                     .ok()
                     .and_then(Result::transpose);
-                match transaction.check_answer(answer) {
+                match transaction.disconnect_if_lost(answer) {
                     Err(error) if error.is_lost_connection() && !is_retry => is_retry = true,
                     other => return Ok((transaction, other?)),
                 }
@@ -172,11 +177,8 @@ impl HeldTransaction {
 
         let limits = connections.silence();
         let set_idle_timeout = if mode == TransactionMode::Short {
-            self.pings = Some(Pings::start(
-                &self.shared.runtime,
-                connection.client.clone(),
-                limits,
-            ));
+            let client = connection.client.clone();
+            self.pings = Some(Pings::start(&self.shared.runtime, client, limits));
             self.idle_limit = limits.short;
             limits.for_short()
         } else {
@@ -209,11 +211,11 @@ impl HeldTransaction {
     /// The connection of the transaction, for the caller's own statements (CT-02). They must not end the
     /// transaction.
     pub fn client(&self) -> Result<&Client, Error> {
-        self.live_connection().map(|client| &**client)
+        self.use_connection().map(|client| &**client)
     }
 
-    /// Returns the connection, or `Error::Ended` if it is gone. This counts as a use of the transaction.
-    fn live_connection(&self) -> Result<&ClientWrapper, Error> {
+    /// Returns the connection and keeps the pings going. Fails with `Error::Ended` if the connection is gone.
+    fn use_connection(&self) -> Result<&ClientWrapper, Error> {
         self.note_use();
         // A lost connection has rolled the transaction back.
         let connection = self.connection.as_deref().filter(|client| !client.is_closed());
@@ -239,18 +241,18 @@ impl HeldTransaction {
     /// Runs a statement, and fails if it exceeds the handle's timeout. `{schema}` in it becomes the schema's name.
     pub async fn query(&mut self, template: &str, parameters: &[Parameter<'_>]) -> Result<Vec<Row>, Error> {
         let connections = &self.shared.connections;
-        let client = self.live_connection()?;
+        let client = self.use_connection()?;
         let deadline = connections.deadline();
         let answer = match timeout_at(deadline, self.prepare(client, template, parameters)).await {
             Ok(Ok(ready)) => connections.send(client, &ready, parameters, deadline).await,
             Ok(Err(error)) => Some(Err(error)),
             Err(_) => None,
         };
-        self.check_answer(answer)
+        self.disconnect_if_lost(answer)
     }
 
-    /// A short transaction prepares each statement at once, so that a process that freezes while it
-    /// sends one cannot keep its locks.
+    /// A short transaction prepares each statement on the server, even at its first use. The idle timer does not run
+    /// during the parameters of an unprepared one, so a process that froze while sending them would keep its locks.
     fn prepare<'a>(
         &'a self,
         client: &'a ClientWrapper,
@@ -258,15 +260,20 @@ impl HeldTransaction {
         parameters: &'a [Parameter<'a>],
     ) -> BoxFuture<'a, Result<ReadyStatement, tokio_postgres::Error>> {
         let connections = &self.shared.connections;
-        if self.pings.is_some() {
+        let is_short = self.pings.is_some();
+        if is_short {
             Box::pin(connections.prepare_at_first_use(client, template, parameters))
         } else {
             Box::pin(connections.prepare(client, template, parameters))
         }
     }
 
-    /// Turns the driver's answer into a result, and closes a connection that has failed. `None` is a timeout.
-    fn check_answer<T>(&mut self, answer: Option<Result<T, tokio_postgres::Error>>) -> Result<T, Error> {
+    /// Turns the driver's answer into a result. The connection is closed if it has failed, or if the request has timed
+    /// out (`None`).
+    fn disconnect_if_lost<T>(
+        &mut self,
+        answer: Option<Result<T, tokio_postgres::Error>>,
+    ) -> Result<T, Error> {
         self.note_use();
         let Some(answer) = answer else {
             return Err(self.cancel_timed_out(CommitPhase::BeforeCommit));
@@ -336,7 +343,7 @@ impl HeldTransaction {
     ) -> Result<Vec<Row>, Error> {
         let (last_statement, commit) = {
             let connections = &self.shared.connections;
-            let client = self.live_connection()?;
+            let client = self.use_connection()?;
             let deadline = connections.deadline();
             match timeout_at(deadline, self.prepare(client, template, parameters)).await {
                 Err(_) => return Err(self.cancel_timed_out(CommitPhase::BeforeCommit)),
@@ -389,6 +396,7 @@ impl HeldTransaction {
         )
     }
 
+    /// Cancels the running statement, closes the connection, and returns the error for the timeout.
     fn cancel_timed_out(&mut self, phase: CommitPhase) -> Error {
         match self.stop_pings_and_take_connection() {
             Some(connection) => self.shared.connections.cancel_timed_out(connection, phase),

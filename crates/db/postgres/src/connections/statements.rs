@@ -1,25 +1,19 @@
 //! Runs single statements on pooled connections.
 //!
-//! All statements pass through `run_on`. It sends one by itself, or between `BEGIN` and `COMMIT` if it needs
-//! settings, as each does behind a pooler. Either way it takes one round trip once the statement is prepared.
+//! The `read` and `write` methods end in `run_on`. It sends a statement by itself, or between `BEGIN` and `COMMIT` if it
+//! needs settings, as each does behind a pooler. Either way it takes one round trip once the statement is prepared.
 //!
 //! A read is repeated once if its connection was dead. A write is repeated only after a conflict, because a write
 //! whose answer is lost may have been committed.
 
 use std::time::Duration;
 
-use deadpool_postgres::ClientWrapper;
 use futures_util::future::{BoxFuture, join3};
 use tokio::time::{Instant, timeout_at};
 use tokio_postgres::{Row, error::SqlState};
 
 use super::{Connections, Parameter};
-use crate::{
-    BY_INDEX, Error, Planner,
-    error::CommitPhase,
-    pool::PooledConnection,
-    sessions::{ReadyStatement, StatementPreparer},
-};
+use crate::{BY_INDEX, Error, Planner, error::CommitPhase, pool::PooledConnection};
 
 /// Begins a transaction, whatever the database's default isolation level is.
 const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
@@ -55,7 +49,7 @@ impl Connections {
         parameters: &[Parameter<'_>],
     ) -> Result<Vec<Row>, Error> {
         let begin = format!("{BEGIN} READ ONLY; {settings}");
-        self.read_with_retry(limit, Planner::Usual, Some(&begin), template, parameters)
+        self.read_within(limit, Planner::Usual, Some(&begin), template, parameters)
             .await
     }
 
@@ -68,9 +62,7 @@ impl Connections {
         parameters: &[Parameter<'_>],
     ) -> Result<Vec<Row>, Error> {
         if !self.is_behind_pooler() {
-            return self
-                .read_with_retry(limit, planner, None, template, parameters)
-                .await;
+            return self.read_within(limit, planner, None, template, parameters).await;
         }
 
         // Behind a pooler, the session may change, so the setting needs a transaction.
@@ -78,7 +70,8 @@ impl Connections {
         self.read_with(settings, limit, template, parameters).await
     }
 
-    fn read_with_retry<'a>(
+    /// Runs a read that is cancelled after `limit`. If its connection was dead, it runs once more on another.
+    fn read_within<'a>(
         &'a self,
         limit: Duration,
         planner: Planner,
@@ -142,7 +135,7 @@ impl Connections {
         limit: Duration,
         template: &str,
     ) -> Result<(), Error> {
-        let begin = self.is_behind_pooler().then_some(BEGIN);
+        let begin = self.begin_behind_pooler();
         let written = self.run_on(
             connection,
             begin,
@@ -154,6 +147,12 @@ impl Connections {
         written.await.map(drop)
     }
 
+    /// A pooler may change the session, so each statement needs a transaction that carries the handle's settings.
+    fn begin_behind_pooler(&self) -> Option<&'static str> {
+        self.is_behind_pooler().then_some(BEGIN)
+    }
+
+    /// Takes a connection and runs a statement on it, both within the operation timeout.
     async fn run_once(
         &self,
         template: &str,
@@ -162,12 +161,13 @@ impl Connections {
     ) -> Result<Vec<Row>, Error> {
         let deadline = self.deadline();
         let connection = self.connection_by(deadline).await?;
-        let begin = self.is_behind_pooler().then_some(BEGIN);
+        let begin = self.begin_behind_pooler();
         self.run_on(connection, begin, template, parameters, deadline, phase)
             .await
     }
 
-    /// Runs a statement by itself, or in a transaction that starts with the SQL in `begin`.
+    /// Runs a statement by itself, or in a transaction that starts with the SQL in `begin`. `phase` says whether
+    /// the statement may commit anything, which makes its outcome unknown if the answer is lost.
     async fn run_on(
         &self,
         connection: PooledConnection,
@@ -187,7 +187,7 @@ impl Connections {
             .prepare_and_send(&connection, template, parameters, deadline)
             .await
         {
-            Some(answer) => answer.map_err(|error| self.statement_error(connection, error, phase)),
+            Some(answer) => answer.map_err(|error| self.handle_failure(connection, error, phase)),
             None => Err(self.cancel_timed_out(connection, phase)),
         }
     }
@@ -205,7 +205,7 @@ impl Connections {
     ) -> Result<Vec<Row>, Error> {
         let ready = match timeout_at(deadline, self.prepare(&connection, template, parameters)).await {
             Ok(Ok(ready)) => ready,
-            Ok(Err(error)) => return Err(self.statement_error(connection, error, CommitPhase::BeforeCommit)),
+            Ok(Err(error)) => return Err(self.handle_failure(connection, error, CommitPhase::BeforeCommit)),
             Err(_) => return Err(self.cancel_timed_out(connection, CommitPhase::BeforeCommit)),
         };
 
@@ -222,70 +222,10 @@ impl Connections {
             return Err(self.cancel_timed_out(connection, phase));
         };
         rows.and_then(|rows| committed.map(|()| rows))
-            .map_err(|error| self.statement_error(connection, error, phase))
+            .map_err(|error| self.handle_failure(connection, error, phase))
     }
 
-    /// Returns `None` if the deadline passes.
-    fn prepare_and_send<'a>(
-        &'a self,
-        client: &'a ClientWrapper,
-        template: &'a str,
-        parameters: &'a [Parameter<'a>],
-        deadline: Instant,
-    ) -> BoxFuture<'a, Option<Result<Vec<Row>, tokio_postgres::Error>>> {
-        Box::pin(async move {
-            let ready = timeout_at(deadline, self.prepare(client, template, parameters)).await;
-            match ready.ok()? {
-                Ok(ready) => self.send(client, &ready, parameters, deadline).await,
-                Err(error) => Some(Err(error)),
-            }
-        })
-    }
-
-    /// Makes a statement ready to be [sent](Self::send) together with others.
-    pub(crate) async fn prepare(
-        &self,
-        client: &ClientWrapper,
-        template: &str,
-        parameters: &[Parameter<'_>],
-    ) -> Result<ReadyStatement, tokio_postgres::Error> {
-        let sql = self.sql(template);
-        match &self.preparer {
-            Some(preparer) => preparer.prepare(client, sql, parameters).await,
-            None => Ok(ReadyStatement::Text(sql)),
-        }
-    }
-
-    /// As [`prepare`](Self::prepare), for a transaction that holds locks. It prepares a statement at its first use.
-    ///
-    /// The server frees the locks of a silent client with its idle timer, but that timer stops once the first message
-    /// of a request is complete. An unprepared statement sends its parameters in a later message, so a process that
-    /// goes silent while it sends them would keep its locks. A prepared statement has them in the first message.
-    pub(crate) async fn prepare_at_first_use(
-        &self,
-        client: &ClientWrapper,
-        template: &str,
-        parameters: &[Parameter<'_>],
-    ) -> Result<ReadyStatement, tokio_postgres::Error> {
-        if self.is_behind_pooler() || parameters.is_empty() {
-            return self.prepare(client, template, parameters).await;
-        }
-        StatementPreparer::prepare_cached(client, &self.sql(template), parameters).await
-    }
-
-    /// Runs a statement that is ready; `None` if the deadline passes.
-    pub(crate) async fn send(
-        &self,
-        client: &ClientWrapper,
-        ready: &ReadyStatement,
-        parameters: &[Parameter<'_>],
-        deadline: Instant,
-    ) -> Option<Result<Vec<Row>, tokio_postgres::Error>> {
-        self.stats.statements.increment();
-        timeout_at(deadline, ready.run(client, parameters)).await.ok()
-    }
-
-    /// Runs a statement on its own connection, and without a timeout.
+    /// Runs a statement that no transaction may contain, such as `VACUUM`. It gets its own connection, and no timeout.
     pub(crate) fn run_outside_transaction<'a>(
         &'a self,
         template: &'a str,
@@ -297,9 +237,9 @@ impl Connections {
         })
     }
 
-    /// The error of a statement. A lost connection leaves the pool now, because the driver may notice the
-    /// loss only later.
-    fn statement_error(
+    /// Converts a statement's error. A lost connection leaves the pool now, because the driver may notice the loss only
+    /// later. A read-only server is reported, because the primary may have moved.
+    fn handle_failure(
         &self,
         connection: PooledConnection,
         error: tokio_postgres::Error,

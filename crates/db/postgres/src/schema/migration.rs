@@ -1,7 +1,7 @@
 //! Creates and upgrades the tables of all components.
 //!
-//! Each try of [`migrate`] is one transaction: [`Migration::begin`] opens it and takes the advisory lock, and
-//! [`Migration::finish`] runs the scripts and commits.
+//! Each try of [`migrate`] is one transaction: [`Migration::begin_if_outdated`] opens it and takes the advisory lock,
+//! and [`Migration::finish`] runs the scripts and commits.
 //!
 //! # Invariants
 //!
@@ -52,49 +52,48 @@ const HAS_FUNCTION: &str = "SELECT count(*) > 0 FROM pg_proc p JOIN pg_namespace
 const UPGRADE_LOCK: &str = "SELECT pg_advisory_xact_lock(x'45534b52'::int, hashtext($1))";
 
 /// Brings the tables of every component up to date, in one transaction. Up-to-date tables are only read. Many processes may
-/// do this at once. `create` allows to create a schema that is missing.
+/// do this at once. A missing schema is created only with `may_create`.
 ///
 /// The usual time limit of a database operation applies to the wait for the advisory lock. If a try then fails to lock
 /// the tables, further tries get that much time again. The scripts themselves may take `LONGEST_UPGRADE`. After a
 /// conflict, for example with a process that builds an index, the upgrade runs again.
 pub(crate) async fn migrate(
     connections: &Connections,
-    schemas: &[Schema],
-    create: bool,
+    components: &[Schema],
+    may_create: bool,
 ) -> Result<(), Error> {
     let connection = connections.connection().await?;
     let migration = Migration {
         connections,
         client: &connection,
-        schemas,
+        components,
+        may_create,
     };
     let mut tries = LockTries::new(connections.timeout());
     let mut last_lock_error = None;
-    let deadline = connections.deadline();
+    let first_deadline = connections.deadline();
 
     loop {
-        let deadline = tries.deadline().unwrap_or(deadline);
-        let begun = match timeout_at(deadline, migration.begin(create)).await {
-            Ok(begun) => begun?,
-            Err(_) => {
-                let timed_out = connections.cancel_timed_out(connection, CommitPhase::BeforeCommit);
-                return Err(last_lock_error.unwrap_or(timed_out));
-            }
+        let deadline = tries.deadline().unwrap_or(first_deadline);
+        let Ok(start) = timeout_at(deadline, migration.begin_if_outdated()).await else {
+            let timed_out = connections.cancel_timed_out(connection, CommitPhase::BeforeCommit);
+            return Err(last_lock_error.unwrap_or(timed_out));
         };
-        if !begun {
+        if start? == TryStart::UpToDate {
             return Ok(());
         }
 
-        let Ok((upgraded, took)) = timeout(LONGEST_UPGRADE, migration.finish(&tries)).await else {
+        let Ok(finished) = timeout(LONGEST_UPGRADE, migration.finish(&tries)).await else {
             return Err(connections.cancel_timed_out(connection, CommitPhase::Commit));
         };
-        match upgraded {
+        let FinishedTry { result, duration } = finished;
+        match result {
             Err(Error::Migration { cause, .. } | Error::Statement { cause, .. })
                 if cause.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) =>
             {
                 let holders = lock_tries::holders(&connection, connections.schema());
                 let holders = timeout(connections.timeout(), holders).await;
-                let has_time = tries.retry(took, holders.unwrap_or_default());
+                let has_time = tries.retry(duration, holders.unwrap_or_default());
                 let error = Error::UpgradeBlocked {
                     schema: connections.schema().to_owned(),
                     blockers: tries.blockers(),
@@ -122,27 +121,48 @@ fn check_server(number: i32, version: &str) -> Result<(), Error> {
 struct Migration<'m> {
     connections: &'m Connections,
     client: &'m Connection,
-    schemas: &'m [Schema],
+    components: &'m [Schema],
+    may_create: bool,
+}
+
+#[derive(PartialEq, Eq)]
+enum TryStart {
+    /// There is nothing to do, and no transaction has begun.
+    UpToDate,
+    /// The transaction has begun, and has the advisory lock.
+    Locked,
+}
+
+/// A try that was committed or rolled back.
+struct FinishedTry {
+    result: Result<(), Error>,
+    /// How long it may have blocked other transactions.
+    duration: Duration,
 }
 
 impl Migration<'_> {
-    /// Begins the transaction of an upgrade, as the only process that does so. `false` if the tables are up to date.
-    async fn begin(&self, create: bool) -> Result<bool, Error> {
+    /// Checks the server and the versions. If the tables are up to date, it only records a restore from a dump.
+    async fn begin_if_outdated(&self) -> Result<TryStart, Error> {
         let server = self.client.query_typed_one(SERVER, &[]).await?;
         check_server(server.get("version_number"), server.get("version"))?;
         self.connections.set_encoding(server.get("encoding"));
 
         let has_versions = self.query_bool(HAS_VERSIONS).await?;
         if has_versions && self.outdated_components().await?.is_empty() {
-            if !self.schemas.is_empty() {
+            if !self.components.is_empty() {
                 restore::record_if_restored(self.connections, self.client).await;
             }
-            return Ok(false);
+            return Ok(TryStart::UpToDate);
         }
-        if !has_versions && !create && self.unrecorded_components().await?.is_empty() {
+        if !has_versions && !self.may_create && self.unrecorded_components().await?.is_empty() {
             return Err(Error::NoSchema(self.connections.schema().to_owned()));
         }
 
+        self.begin_and_lock().await?;
+        Ok(TryStart::Locked)
+    }
+
+    async fn begin_and_lock(&self) -> Result<(), Error> {
         // This isolation shows the changes that were committed while the transaction waited for the lock.
         let begin = "BEGIN ISOLATION LEVEL READ COMMITTED";
         // An upgrade may take long, so the server's time limits are turned off.
@@ -161,12 +181,11 @@ impl Migration<'_> {
             self.client.batch_execute("ROLLBACK").await?;
             return Err(error.into());
         }
-        Ok(true)
+        Ok(())
     }
 
-    /// Upgrades everything within the transaction, and commits it, or rolls it back after an error. Also returns how
-    /// long the try took, which is how long it may have blocked other transactions.
-    async fn finish(&self, tries: &LockTries) -> (Result<(), Error>, Duration) {
+    /// Upgrades everything within the transaction, and commits it, or rolls it back after an error.
+    async fn finish(&self, tries: &LockTries) -> FinishedTry {
         // After a failed try, the prelude pauses and locks vacuums out. It blocks no reader or writer, so it is not
         // timed.
         let mut upgraded = match tries.prelude() {
@@ -181,53 +200,67 @@ impl Migration<'_> {
         let end = if upgraded.is_ok() { "COMMIT" } else { "ROLLBACK" };
         let ended = self.client.batch_execute(end).await;
         let ended = ended.map_err(|error| Error::statement(error, CommitPhase::Commit));
-        (upgraded.and(ended), began.elapsed())
+        FinishedTry {
+            result: upgraded.and(ended),
+            duration: began.elapsed(),
+        }
     }
 
-    /// Creates what is missing of the schema, the table of versions and the shared functions, and then upgrades each
-    /// component.
     async fn upgrade_all(&self, tries: &LockTries) -> Result<(), Error> {
-        let name = self.connections.schema();
         self.execute(&tries.set_lock_timeout()).await?;
 
         // Another process may have created the schema. Check first, because creating one needs an extra privilege.
         if !self.query_bool(HAS_SCHEMA).await? {
             self.create_schema().await?;
         }
-
         if !self.query_bool(HAS_VERSIONS).await? {
-            let unrecorded_components = self.unrecorded_components().await?;
-            if unrecorded_components.is_empty() && self.query_bool(HAS_TABLES).await? {
-                return Err(Error::ForeignSchema(name.to_owned()));
-            }
-            self.execute(CREATE_VERSIONS_TABLE).await?;
-            for schema in unrecorded_components {
-                self.execute(&version_statement(schema.component, 1)).await?;
+            self.create_versions_table().await?;
+        }
+        self.create_shared_functions().await?;
+
+        let outdated_components = self.outdated_components().await?;
+        for (component, from) in &outdated_components {
+            if let Some(refusal) = component.refuse_live_workers(*from) {
+                self.run_component_script(component, &refusal).await?;
             }
         }
+        for (component, from) in outdated_components {
+            self.upgrade(component, from).await?;
+            if let Some(report) = component.upgrade_report.filter(|_| from > 0) {
+                self.log_report(report).await?;
+            }
+        }
+        Ok(())
+    }
 
+    /// Records tables that are older than the table of versions as version 1. Fails if the schema has only tables of
+    /// another program.
+    async fn create_versions_table(&self) -> Result<(), Error> {
+        let unrecorded_components = self.unrecorded_components().await?;
+        if unrecorded_components.is_empty() && self.query_bool(HAS_TABLES).await? {
+            return Err(Error::ForeignSchema(self.connections.schema().to_owned()));
+        }
+        self.execute(CREATE_VERSIONS_TABLE).await?;
+        for unrecorded in unrecorded_components {
+            self.execute(&version_statement(unrecorded.component, 1)).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs each script that all components share, unless the function that it creates exists.
+    async fn create_shared_functions(&self) -> Result<(), Error> {
         for (function, script) in SHARED_SCRIPTS {
             if !self.query_bool(&format!("{HAS_FUNCTION} '{function}'")).await? {
                 self.execute(script).await?;
             }
         }
-        let outdated_components = self.outdated_components().await?;
-        for (schema, from) in &outdated_components {
-            if let Some(refusal) = schema.refuse_live_workers(*from) {
-                self.run_component_script(schema, &refusal).await?;
-            }
-        }
-        for (schema, from) in outdated_components {
-            self.upgrade(schema, from).await?;
-            if let Some(report) = schema.upgrade_report.filter(|_| from > 0) {
-                for row in self
-                    .client
-                    .query_typed(&self.connections.sql(report), &[])
-                    .await?
-                {
-                    tracing::warn!("{}", row.get::<_, &str>(0));
-                }
-            }
+        Ok(())
+    }
+
+    /// Logs each row of the query as a warning.
+    async fn log_report(&self, query: &str) -> Result<(), Error> {
+        for row in self.client.query_typed(&self.connections.sql(query), &[]).await? {
+            tracing::warn!("{}", row.get::<_, &str>(0));
         }
         Ok(())
     }
@@ -255,20 +288,20 @@ impl Migration<'_> {
     /// The components whose tables are missing or old, each with its version in the database.
     async fn outdated_components(&self) -> Result<Vec<(&Schema, i64)>, Error> {
         // A caller without components, such as `esker doctor`, needs no privilege to read the versions.
-        if self.schemas.is_empty() {
+        if self.components.is_empty() {
             return Ok(Vec::new());
         }
         let rows = self
             .client
             .query_typed(&self.connections.sql(ALL_VERSIONS), &[])
             .await?;
-        pending(self.connections.schema(), &to_versions(&rows), self.schemas)
+        pending(self.connections.schema(), &to_versions(&rows), self.components)
     }
 
     /// The components whose tables exist, but were created before versions were recorded.
     async fn unrecorded_components(&self) -> Result<Vec<&Schema>, Error> {
         let mut found = Vec::new();
-        for schema in self.schemas {
+        for schema in self.components {
             if let Some(query) = schema.unrecorded
                 && self.query_bool(query).await?
             {

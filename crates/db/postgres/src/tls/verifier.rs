@@ -77,6 +77,18 @@ impl Roots {
             lenient,
         })
     }
+
+    /// rustls refuses some certificates for their form, although the right root would make libpq's rules accept them.
+    /// The operator can add that root, so the error then names an unknown issuer.
+    fn explain_refusal(&self, certificate: &Certificate, strict_error: Error) -> Error {
+        let is_self_signed =
+            certificate.tbs_certificate().subject() == certificate.tbs_certificate().issuer();
+        if is_self_signed || is_version_1(certificate) && !self.lenient.is_empty() {
+            CertificateError::UnknownIssuer.into()
+        } else {
+            strict_error
+        }
+    }
 }
 
 /// Applies the rules of rustls, and then those of libpq to a certificate that rustls has refused.
@@ -98,10 +110,19 @@ impl Verifier {
         }
     }
 
+    /// The operator's root for which libpq accepts a certificate: the certificate itself, or the signer of one of
+    /// version 1.
+    fn lenient_root<'r>(&self, roots: &'r Roots, certificate: &Certificate) -> Option<&'r Certificate> {
+        let vouches = |root: &Certificate| {
+            root == certificate || is_version_1(certificate) && self.has_signed(root, certificate)
+        };
+        roots.lenient.iter().find(|root| vouches(root))
+    }
+
     /// Returns `true` if a root has signed a certificate directly.
     /// A root with name constraints never counts, because this check does not apply them.
     fn has_signed(&self, root: &Certificate, certificate: &Certificate) -> bool {
-        let (Ok(signed), Ok(named)) = (
+        let (Ok(signed), Ok(algorithm_der)) = (
             certificate.tbs_certificate().to_der(),
             certificate.signature_algorithm().to_der(),
         ) else {
@@ -112,13 +133,13 @@ impl Verifier {
             .algorithms
             .all
             .iter()
-            .filter(|algorithm| named.ends_with(&algorithm.signature_alg_id()));
+            .filter(|algorithm| algorithm_der.ends_with(&algorithm.signature_alg_id()));
         root.tbs_certificate().subject() == certificate.tbs_certificate().issuer()
             && matches!(
                 root.tbs_certificate().get_extension::<NameConstraints>(),
                 Ok(None)
             )
-            && verify(root, algorithms, &signed, certificate.signature().raw_bytes()).is_ok()
+            && verify_signature(root, algorithms, &signed, certificate.signature().raw_bytes()).is_ok()
     }
 }
 
@@ -144,8 +165,7 @@ impl ServerCertVerifier for Verifier {
             Err(error) => error,
         };
 
-        // rustls checks the name last, so the chain is valid if only the name is wrong. Otherwise libpq's rules may
-        // still accept the certificate: it is one of the operator's roots, or has version 1 and is signed by one.
+        // rustls checks the name last, so the chain is valid if only the name is wrong.
         let certificate = parse(end_entity)?;
         let has_valid_chain = matches!(
             error,
@@ -154,21 +174,8 @@ impl ServerCertVerifier for Verifier {
             )
         );
         if !has_valid_chain {
-            let is_version_1 = certificate.tbs_certificate().version() == Version::V1;
-            let vouches = |root: &Certificate| {
-                *root == certificate || is_version_1 && self.has_signed(root, &certificate)
-            };
-            let Some(root) = roots.lenient.iter().find(|root| vouches(root)) else {
-                let is_self_signed =
-                    certificate.tbs_certificate().subject() == certificate.tbs_certificate().issuer();
-                // rustls refuses these certificates for their form. The operator can fix the missing root, so the error
-                // names that.
-                let is_unknown = is_self_signed || is_version_1 && !roots.lenient.is_empty();
-                return Err(if is_unknown {
-                    CertificateError::UnknownIssuer.into()
-                } else {
-                    error
-                });
+            let Some(root) = self.lenient_root(roots, &certificate) else {
+                return Err(roots.explain_refusal(&certificate, error));
             };
             check_dates(root, now)?;
             check_dates(&certificate, now)?;
@@ -195,7 +202,7 @@ impl ServerCertVerifier for Verifier {
             .mapping
             .iter()
             .filter(|(scheme, _)| *scheme == signed.scheme);
-        verify(
+        verify_signature(
             &parse(certificate)?,
             of_scheme.flat_map(|(_, algorithms)| *algorithms),
             message,
@@ -227,13 +234,17 @@ fn parse(der: &CertificateDer<'_>) -> Result<Certificate, CertificateError> {
     Certificate::from_der(der).map_err(|_| CertificateError::BadEncoding)
 }
 
+fn is_version_1(certificate: &Certificate) -> bool {
+    certificate.tbs_certificate().version() == Version::V1
+}
+
 fn public_key(certificate: &Certificate) -> Result<SubjectPublicKeyInfoDer<'static>, CertificateError> {
     let key = certificate.tbs_certificate().subject_public_key_info().to_der();
     key.map(Into::into).map_err(|_| CertificateError::BadEncoding)
 }
 
 /// Verifies a signature by the key of a certificate, with any of some algorithms.
-fn verify<'a>(
+fn verify_signature<'a>(
     signer: &Certificate,
     mut algorithms: impl Iterator<Item = &'a &'static dyn SignatureVerificationAlgorithm>,
     message: &[u8],
