@@ -17,7 +17,7 @@ use crate::{Error, error::extended_code, files::index_path, system};
 /// The offset of `nBackfill` in the log's index (`-shm`). That field counts the frames that checkpoints have copied.
 const BACKFILL_OFFSET: u64 = 96;
 
-/// How much of the log the database file has.
+/// How far checkpoints have copied the log to the database file, in frames.
 #[derive(Clone, Copy)]
 pub(crate) struct LogProgress<N> {
     /// The length of the log.

@@ -1,4 +1,8 @@
-//! [`Database`], the handle on one SQLite file, and the calls on it that only Esker's own crates use.
+//! [`Database`], the handle on one SQLite file.
+//!
+//! A write or a read is queued as a closure for the handle's threads, and its result comes back through a channel.
+
+pub(crate) mod internal;
 
 use std::{
     fmt,
@@ -12,19 +16,12 @@ use esker_db_api::{Channel, WakeReceiver};
 use tokio::sync::oneshot;
 
 use crate::{
-    Error, HeldTransaction, Options, Savepoint, Schema, Snapshot, Stats, backup, epoch,
-    files::log_path,
-    handle::Handle,
-    integrity,
-    open::file_path,
-    read::read,
-    requests::Request,
-    savepoint::write_header,
-    shared::Shared,
-    space, wakes, watcher,
-    write::{CommitMode, new_write, write},
+    Error, HeldTransaction, Options, Savepoint, Schema, Snapshot, Stats, backup, epoch, files::log_path,
+    handle::Handle, open::file_path, read::read, requests::Request, savepoint::write_header, shared::Shared,
+    space, wakes, watcher, write::write,
 };
 
+/// The time budget for the handle's own reads of a few rows.
 const ROW_READ_BUDGET: Duration = Duration::from_secs(10);
 
 /// A handle on one database file. Clones share it.
@@ -277,72 +274,12 @@ impl Database {
     }
 }
 
-/// Reads a few rows on this thread. Returns `None` instead of waiting if no reader is free.
-pub fn try_read<T: Send + 'static>(
-    database: &Database,
-    work: impl FnOnce(&mut Snapshot<'_>) -> Result<T, Error> + Send + 'static,
-) -> Option<Result<T, Error>> {
-    database.handle.check_process().ok()?;
-    let shared = database.shared();
-    let (read, mut answer) = read(ROW_READ_BUDGET, work);
-    shared.readers.run_here(shared, read).ok()?;
-    answer.try_recv().ok()
-}
-
-/// Returns `true` if writes are waiting for a held transaction or for another process.
-pub fn is_writer_blocked(database: &Database) -> bool {
-    database.shared().is_writer_blocked()
-}
-
-/// Fails if this read-only handle's file lacks its write-ahead log, so that opening it for writing would fail (DB-62).
-pub fn ensure_log_present(database: &Database) -> Result<(), Error> {
-    let shared = database.shared();
-    if shared.location.lacks_log && !shared.options.accept_missing_log {
-        return Err(Error::MissingLog(shared.location.path.clone()));
-    }
-    Ok(())
-}
-
-/// The first problem in the structure of the file's tables and indexes, if it has one.
-pub async fn find_damage(database: &Database) -> Result<Option<String>, Error> {
-    let check = |snapshot: &mut Snapshot<'_>| Ok(integrity::check_tables(snapshot.connection())?);
-    database.read(Duration::MAX, check).await
-}
-
 impl fmt::Debug for Database {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Database")
             .field("path", &self.path())
             .finish_non_exhaustive()
     }
-}
-
-/// Like [`Database::write`], but in a transaction of its own, and therefore without a savepoint.
-///
-/// Use it for a write with many statements. Within a savepoint, SQLite keeps the changed pages in a linked
-/// list, and walks that list after each statement that has a trigger. That takes quadratic time.
-pub async fn write_alone<T, E, F>(database: &Database, work: F) -> Result<T, E>
-where
-    F: FnOnce(&mut Savepoint<'_>) -> Result<T, E> + Send + 'static,
-    T: Send + 'static,
-    E: From<Error> + Send + 'static,
-{
-    let (write, answer) = new_write(work, CommitMode::Alone);
-    database.handle.submit(Request::Write(write)).await?;
-    answer.await.unwrap_or_else(|_| Err(Error::Lost.into()))
-}
-
-/// Like [`Database::write`], but causes no flush unless it wakes a channel. A power cut can undo it until the next
-/// flush or checkpoint.
-pub async fn write_unflushed<T, E, F>(database: &Database, work: F) -> Result<T, E>
-where
-    F: FnOnce(&mut Savepoint<'_>) -> Result<T, E> + Send + 'static,
-    T: Send + 'static,
-    E: From<Error> + Send + 'static,
-{
-    let (write, answer) = new_write(work, CommitMode::Unflushed);
-    database.handle.submit(Request::Write(write)).await?;
-    answer.await.unwrap_or_else(|_| Err(Error::Lost.into()))
 }
 
 #[cfg(test)]

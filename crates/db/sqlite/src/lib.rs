@@ -131,7 +131,9 @@ pub use snapshot::Snapshot;
 pub use stats::Stats;
 
 pub use crate::{
-    database::{ensure_log_present, find_damage, is_writer_blocked, try_read, write_alone, write_unflushed},
+    database::internal::{
+        ensure_log_present, find_damage, is_writer_blocked, try_read, write_alone, write_unflushed,
+    },
     files::{store_files, with_suffix},
     history::{SCHEMA as HISTORY, jump, note_path, store_id},
     read_only::{is_backup, open_for_reading, open_sparing_backup},

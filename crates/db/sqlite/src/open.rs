@@ -2,17 +2,25 @@
 //!
 //! SQLite notices neither a missing log nor a log from another moment, so an open examines the mark and the stamp
 //! (`pairing.rs`). It also looks for [`RestoreEvidence`], after which the store's counters jump (`history.rs`).
+//!
+//! [`open`] first checks what it can without a connection, and records the [`LogState`], which the first connection
+//! would change. For a writable handle, [`try_prepare`] has the further steps. A read-only handle only warns of lost
+//! commits, and leaves the evidence for the next writer.
+
+mod file_name;
 
 use std::{
     fs,
-    path::{Path, PathBuf, absolute},
+    path::{Path, PathBuf},
     sync::Arc,
     thread::sleep,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use rusqlite::{Connection, ErrorCode, MAIN_DB, OpenFlags};
 
+pub(crate) use self::file_name::file_path;
+use self::file_name::refuse_other_name;
 use crate::{
     Error, Options, Schema, Synchronous,
     busy_timeout::{BusyTimeout, LOCK_POLL},
@@ -31,45 +39,12 @@ use crate::{
     wakes,
 };
 
-/// The time that a process which is opening the store may take from its first lock on the database file to its lock on
-/// the log's index. Meanwhile it looks like a process that uses another log.
-const OPENING_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// An open file: the writer's connection, and the location that readers connect to.
 pub(crate) struct OpenedFile {
     pub(crate) writer: WriterConnection,
     pub(crate) location: Location,
     /// The identities of the database file, its log and its index, to detect later that one was replaced or removed.
     pub(crate) files: Files,
-}
-
-/// The absolute path of the file, which stays right when the process changes its working folder.
-pub(crate) fn file_path(path: &Path) -> Result<PathBuf, Error> {
-    let text = path.to_string_lossy();
-    if text.is_empty() || text == ":memory:" || text.starts_with("file:") {
-        return Err(Error::NotAPath(path.to_owned()));
-    }
-    let path = absolute(path).map_err(|e| Error::io(path, e))?;
-    Ok(follow_links(path))
-}
-
-/// The real path of a file that may not exist yet. SQLite keeps the log beside the real file, and so the flusher and the
-/// watcher must look there.
-fn follow_links(mut path: PathBuf) -> PathBuf {
-    // This is Linux's limit. It ends a cycle of links.
-    const MAX_LINKS: usize = 40;
-    for _ in 0..MAX_LINKS {
-        match (fs::read_link(&path), path.parent()) {
-            (Ok(target), Some(folder)) => path = folder.join(target),
-            _ => break,
-        }
-    }
-
-    let real_folder = path.parent().and_then(|folder| system::canonicalize(folder).ok());
-    match (real_folder, path.file_name()) {
-        (Some(folder), Some(name)) => folder.join(name),
-        _ => path,
-    }
 }
 
 /// Opens the file at this absolute path. Unless the options say `read_only`, it creates a missing file and
@@ -95,19 +70,7 @@ pub(crate) fn open(
     let opened = if options.read_only {
         open_read_only(&mut location, options, schemas, counters, log)
     } else {
-        // Create a missing file with private permissions, which SQLite also gives to the log. If the file cannot be
-        // created, SQLite fails too, and `path_check::explain` finds the reason.
-        let is_new = system::create_private(&location.path).is_ok();
-        if is_new && history::note_path(&location.path).exists() {
-            tracing::warn!(path = %location.path.display(), "there was a store here before; if it is lost, restore a backup");
-        }
-
-        let prepared = open_writable(&location, options, schemas, counters, log);
-        if prepared.is_err() && is_new && fs::metadata(&location.path).is_ok_and(|file| file.len() == 0) {
-            // A failed start leaves no empty store.
-            let _ = fs::remove_file(&location.path);
-        }
-        prepared
+        create_or_open(&location, options, schemas, counters, log)
     };
     let writer = opened.map_err(|error| path_check::explain(&location.path, options.read_only, error))?;
 
@@ -123,43 +86,27 @@ pub(crate) fn open(
     })
 }
 
-/// Refuses a file that a process has opened by another name, such as a hard link (DB-08). SQLite names the log after
-/// the file, so that process uses another log, and the pages of the two logs would be mixed.
-fn refuse_other_name(path: &Path, options: &Options) -> Result<(), Error> {
-    // The check below lists the system's file locks. That takes 10 ms or more, longer than the rest of an open, so it
-    // is skipped if no process has the file open.
-    if lock_holders::ARE_KNOWN && !options.read_only && matches!(is_closed_everywhere(path), Ok(true)) {
-        return Ok(());
+/// Creates the file if it is missing, and opens it for writing. A failure leaves no empty store behind.
+fn create_or_open(
+    location: &Location,
+    options: &Options,
+    schemas: &[Schema],
+    counters: &Arc<Counters>,
+    log: LogState,
+) -> Result<WriterConnection, Error> {
+    // The new file gets private permissions, which SQLite also gives to the log. If it cannot be created, SQLite fails
+    // too, and `path_check::explain` finds the reason.
+    let is_new = system::create_private(&location.path).is_ok();
+    // The note of a store's progress is a separate file, which outlives a lost store.
+    if is_new && history::note_path(&location.path).exists() {
+        tracing::warn!(path = %location.path.display(), "there was a store here before; if it is lost, restore a backup");
     }
 
-    let began = Instant::now();
-    while let Some(holders) = lock_holders::with_another_log(path) {
-        // Another process may be opening the file at this moment.
-        if began.elapsed() >= options.busy_timeout.min(OPENING_TIMEOUT) {
-            let path = path.to_owned();
-            return Err(Error::OtherName { path, holders });
-        }
-        sleep(LOCK_POLL);
+    let opened = open_writable(location, options, schemas, counters, log);
+    if opened.is_err() && is_new && fs::metadata(&location.path).is_ok_and(|file| file.len() == 0) {
+        let _ = fs::remove_file(&location.path);
     }
-    Ok(())
-}
-
-/// Returns `true` only if the file was closed cleanly, and no connection has it open by any name.
-///
-/// In WAL mode, every connection holds a shared lock on the file. In exclusive locking mode, SQLite locks
-/// the file before it creates the log, so it fails without a trace if there is another connection.
-fn is_closed_everywhere(path: &Path) -> rusqlite::Result<bool> {
-    let size = size(path);
-    // The probe is only for an existing file that has neither a mark nor a log. A mark shows in the file's size.
-    if size == 0 || mark::is_in(size) || mark::is_of_backup(size) || log_path(path).exists() {
-        return Ok(false);
-    }
-
-    let probe = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
-    probe.busy_timeout(Duration::ZERO)?;
-    probe.query_row("PRAGMA locking_mode = exclusive", [], |_| Ok(()))?;
-    // This first read takes the exclusive lock, and fails if another connection is open.
-    has_wal_mode(&probe)
+    opened
 }
 
 /// Opens the writer's connection, and checks and migrates the file.
@@ -181,10 +128,7 @@ fn open_writable(
     // `evidence` outlives a retry, because a failed attempt may already have removed its traces from the file.
     let mut evidence = None;
     loop {
-        let prepared = check_and_find_evidence(&conn, &location.path, options, log, &mut evidence)
-            .and_then(|()| prepare_file(&mut conn, &location.path, options, &schemas, evidence))
-            .and_then(|()| stamp_found_file(&conn, &location.path, log, evidence));
-        match prepared {
+        match try_prepare(&mut conn, &location.path, options, &schemas, log, &mut evidence) {
             // SQLite does not wait where that could cause a deadlock, for example when two processes change the journal
             // mode.
             Err(Error::Busy) if began.elapsed() < options.busy_timeout => sleep(LOCK_POLL),
@@ -223,19 +167,19 @@ fn open_read_only(
 ) -> Result<WriterConnection, Error> {
     let log_bytes = size(&log_path(&location.path));
 
-    let conn = match connect_and_check(location, options, schemas, log) {
+    let conn = match connect_read_only(location, options, schemas, log) {
         // SQLite cannot create the log or its index here. Without a log, it needs neither.
         Err(Error::Sqlite(cause)) if path_check::is_refusal(&cause) && log_bytes == 0 => {
             location.immutable = true;
-            connect_and_check(location, options, schemas, log)?
+            connect_read_only(location, options, schemas, log)?
         }
         opened => opened?,
     };
     WriterConnection::new(conn, BusyTimeout::new(options.busy_timeout), counters)
 }
 
-/// Connects for a read-only handle. Warns if the file has lost commits, and fails if its tables are out of date.
-fn connect_and_check(
+/// Connects, and sets `location.lacks_log`. Warns if the file has lost commits, and fails if its tables are out of date.
+fn connect_read_only(
     location: &mut Location,
     options: &Options,
     schemas: &[Schema],
@@ -282,12 +226,13 @@ fn warn_of_missing_log(path: &Path) {
     );
 }
 
-/// Refuses a file that must not be written, and sets `evidence` if the file may have lost commits, as a restored
-/// copy has. This must run before [`prepare_file`], which removes the evidence.
-fn check_and_find_evidence(
-    conn: &Connection,
+/// One attempt to make the file ready for the writer. It sets `evidence` if the file may have lost commits, and the
+/// counters then jump (DB-23).
+fn try_prepare(
+    conn: &mut Connection,
     path: &Path,
     options: &Options,
+    schemas: &[Schema],
     log: LogState,
     evidence: &mut Option<RestoreEvidence>,
 ) -> Result<(), Error> {
@@ -297,21 +242,8 @@ fn check_and_find_evidence(
         return Err(Error::NotWritable(path.to_owned()));
     }
 
-    if pairing::lacks_log(conn, path, log)? {
-        if !options.accept_missing_log {
-            return Err(Error::MissingLog(path.to_owned()));
-        }
-        warn_of_missing_log(path);
-        *evidence = Some(RestoreEvidence::MissingLog);
-    } else if log == LogState::Abandoned && damaged_log::has_lost_commits(conn, path) {
-        *evidence = Some(RestoreEvidence::DamagedLog);
-    } else if history::has_table(conn)? && !has_wal_mode(conn)? {
-        // The file has Esker's tables but is not in WAL mode, like a copy from `VACUUM INTO` or `.dump`.
-        *evidence = Some(RestoreEvidence::Copy);
-    } else if mark::is_of_backup(size(path)) && matches!(epoch::read(conn), Ok(None)) {
-        // The epoch is a random number that a backup chooses at its first write, so this backup is still unchanged.
-        *evidence = Some(RestoreEvidence::Backup);
-    }
+    // The later steps remove the evidence from the file.
+    *evidence = find_evidence(conn, path, options, log)?.or(*evidence);
 
     // If the process that abandoned the log failed to flush it, the system's cache has frames that the disk lacks. No
     // commit may follow those frames, so a checkpoint copies them first. On a system that does not list file locks, a
@@ -319,7 +251,38 @@ fn check_and_find_evidence(
     if log == LogState::Abandoned || log == LogState::InUse && !lock_holders::ARE_KNOWN {
         checkpoint::try_copy(conn, path)?;
     }
-    Ok(())
+
+    configure(conn, path, options)?;
+    schema::migrate(conn, path, options.adopt, schemas)?;
+    history::jump_if_restored(conn, path, *evidence)?;
+    stamp_if_needed(conn, path, log, *evidence)
+}
+
+/// Looks for a sign that the file may have lost commits, as a restored copy has. A missing log is an error, unless the
+/// options accept it.
+fn find_evidence(
+    conn: &Connection,
+    path: &Path,
+    options: &Options,
+    log: LogState,
+) -> Result<Option<RestoreEvidence>, Error> {
+    Ok(if pairing::lacks_log(conn, path, log)? {
+        if !options.accept_missing_log {
+            return Err(Error::MissingLog(path.to_owned()));
+        }
+        warn_of_missing_log(path);
+        Some(RestoreEvidence::MissingLog)
+    } else if log == LogState::Abandoned && damaged_log::has_lost_commits(conn, path) {
+        Some(RestoreEvidence::DamagedLog)
+    } else if history::has_table(conn)? && !has_wal_mode(conn)? {
+        // The file has Esker's tables but is not in WAL mode, like a copy from `VACUUM INTO` or `.dump`.
+        Some(RestoreEvidence::Copy)
+    } else if mark::is_of_backup(size(path)) && matches!(epoch::read(conn), Ok(None)) {
+        // The epoch is a random number that a backup chooses at its first write, so this backup is still unchanged.
+        Some(RestoreEvidence::Backup)
+    } else {
+        None
+    })
 }
 
 fn has_wal_mode(conn: &Connection) -> rusqlite::Result<bool> {
@@ -328,15 +291,8 @@ fn has_wal_mode(conn: &Connection) -> rusqlite::Result<bool> {
     })
 }
 
-/// Switches the file to WAL mode, configures the connection and migrates the tables. The counters jump if the file
-/// was restored (DB-23).
-fn prepare_file(
-    conn: &mut Connection,
-    path: &Path,
-    options: &Options,
-    schemas: &[Schema],
-    evidence: Option<RestoreEvidence>,
-) -> Result<(), Error> {
+/// Switches the file to WAL mode, and applies the options to the connection.
+fn configure(conn: &Connection, path: &Path, options: &Options) -> Result<(), Error> {
     if !has_wal_mode(conn)? {
         conn.pragma_update(None, "page_size", PAGE_SIZE)?;
         // Free pages can be given back in slices (see `compact.rs`).
@@ -364,14 +320,12 @@ fn prepare_file(
     if let Some(pages) = options.max_pages {
         conn.query_row(&format!("PRAGMA max_page_count = {pages}"), [], |_| Ok(()))?;
     }
-
-    schema::migrate(conn, path, options.adopt, schemas)?;
-    history::jump_if_restored(conn, path, evidence)
+    Ok(())
 }
 
 /// Gives a new stamp to a file that was restored, or whose abandoned log does not end with a stamp. The checkpoint
 /// after it also removes any mark, unless a reader keeps it from completing.
-fn stamp_found_file(
+fn stamp_if_needed(
     conn: &Connection,
     path: &Path,
     log: LogState,

@@ -8,6 +8,8 @@
 //! - A file that is up to date is only read.
 //! - An upgrade is refused while another program is known to have the file open, or a registered worker is alive.
 
+mod export;
+
 use std::path::Path;
 
 use esker_db_api::{
@@ -16,9 +18,8 @@ use esker_db_api::{
 };
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 
-use crate::{
-    Error, checkpoint, epoch, history, integrity, pairing::stamp, system::lock_holders, views, wakes,
-};
+pub use self::export::{in_memory, script};
+use crate::{Error, checkpoint, epoch, integrity, pairing::stamp, system::lock_holders, views};
 
 /// `ESKR` in ASCII, the file's `application_id`.
 const APPLICATION_ID: i32 = 0x4553_4B52;
@@ -67,35 +68,69 @@ impl Schema {
         versions::version(self.upgrades)
     }
 
-    /// The scripts that create the component in this file if `from` is 0, and otherwise upgrade it from that version.
-    /// Each comes with the version that an error in it names.
-    fn scripts(&self, conn: &Connection, from: i64) -> rusqlite::Result<Vec<(i64, String)>> {
-        let row = versions::row(self.component, self.version());
-        let record = format!("INSERT OR REPLACE INTO esker_schema VALUES {row};");
-        let tables = versions::scripts(self.tables, self.upgrades, from);
-        let tables = (from..).zip(tables.into_iter().map(str::to_owned));
-        if from == 0 {
-            return Ok(tables.chain([(0, self.views.to_owned()), (0, record)]).collect());
-        }
-
-        let mut definitions = self.views.to_owned();
+    /// The views and triggers that the file must have after an upgrade.
+    fn views_and_triggers(&self, conn: &Connection) -> rusqlite::Result<String> {
         let mut exists = conn.prepare("SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND name = ?1")?;
         for name in views::trigger_names(self.optional_triggers) {
             if exists.exists([name])? {
-                definitions += self.optional_triggers;
-                break;
+                return Ok([self.views, self.optional_triggers].concat());
             }
         }
-        let drop = views::drop_all(&definitions);
+        Ok(self.views.to_owned())
+    }
+}
+
+/// A component whose tables are missing or old.
+#[derive(Clone, Copy)]
+struct OutdatedComponent<'s> {
+    schema: &'s Schema,
+    /// The version in the file, or 0 if the tables are missing.
+    from: i64,
+}
+
+struct Script {
+    /// The version that an error in this script names.
+    from: i64,
+    sql: String,
+}
+
+impl OutdatedComponent<'_> {
+    fn is_missing(self) -> bool {
+        self.from == 0
+    }
+
+    /// The scripts that create or upgrade the tables, and then record the version.
+    fn scripts(self, conn: &Connection) -> rusqlite::Result<Vec<Script>> {
+        let Self { schema, from } = self;
+        let script = |sql| Script { from, sql };
+        let row = versions::row(schema.component, schema.version());
+        let record_version = format!("INSERT OR REPLACE INTO esker_schema VALUES {row};");
+        let tables = versions::scripts(schema.tables, schema.upgrades, from);
+        let tables = (from..).zip(tables).map(|(from, sql)| Script {
+            from,
+            sql: sql.to_owned(),
+        });
+        if self.is_missing() {
+            let rest = [script(schema.views.to_owned()), script(record_version)];
+            return Ok(tables.chain(rest).collect());
+        }
+
+        // `ALTER TABLE` checks every view and trigger, and the old ones may use a column that the upgrade drops. So
+        // while the tables change, the triggers are gone, and each view is a stub that reads no table.
+        let definitions = schema.views_and_triggers(conn)?;
+        let drop_all = views::drop_all(&definitions);
         let stubs = views::create_stubs(&definitions);
-        let before = (from, [&*drop, &stubs].concat());
-        let after = (from, [drop, definitions, record].join("\n"));
+        let before = script([&*drop_all, &stubs].concat());
+        let after = script([drop_all, definitions, record_version].join("\n"));
         Ok([before].into_iter().chain(tables).chain([after]).collect())
     }
 
-    /// The query for the live workers, if tables of the version `from` have a registry.
-    fn live_workers(&self, from: i64) -> Option<&'static str> {
-        let registry = self.workers.filter(|registry| from >= registry.since)?;
+    /// The query for the live workers, if the present tables have a registry.
+    fn live_workers(self) -> Option<&'static str> {
+        let registry = self
+            .schema
+            .workers
+            .filter(|registry| self.from >= registry.since)?;
         Some(registry.live)
     }
 }
@@ -127,10 +162,10 @@ pub(crate) fn is_ours(conn: &Connection, path: &Path, adopt: bool) -> Result<boo
 pub(crate) fn check(conn: &Connection, schemas: &[Schema]) -> Result<(), Error> {
     match outdated(conn, schemas)?.first() {
         None => Ok(()),
-        Some((schema, 0)) => Err(Error::NoTables(schema.component)),
-        Some((schema, found)) => Err(Error::OldTables {
+        Some(OutdatedComponent { schema, from: 0 }) => Err(Error::NoTables(schema.component)),
+        Some(OutdatedComponent { schema, from }) => Err(Error::OldTables {
             component: schema.component,
-            found: *found,
+            found: *from,
             known: schema.version(),
         }),
     }
@@ -159,7 +194,7 @@ pub(crate) fn migrate(
     }
 
     let outdated = outdated(&tx, schemas)?;
-    let is_upgrade = outdated.iter().any(|(_, version)| *version > 0);
+    let is_upgrade = outdated.iter().any(|component| !component.is_missing());
     if is_upgrade {
         ensure_unused(&tx, path, &outdated)?;
     }
@@ -175,13 +210,13 @@ pub(crate) fn migrate(
         tx.pragma_update(None, "writable_schema", true)?;
     }
 
-    for (schema, version) in outdated {
-        upgrade(&tx, schema, version)?;
+    for component in outdated {
+        upgrade(&tx, component)?;
     }
     tx.pragma_update(None, "writable_schema", false)?;
 
-    // A backup is skipped: it has retired its original's epoch, and gets a new one when it is recognised as restored
-    // (`history.rs`).
+    // A store needs an epoch. A backup has only its original's, marked as retired, and gets its own when it is
+    // recognised as restored (`history.rs`).
     if !epoch::is_retired(&tx)? {
         epoch::choose(&tx)?;
     }
@@ -205,16 +240,13 @@ pub(crate) fn migrate(
 ///
 /// The file's locks show every process, but only on Linux and within one container. The registry has only workers,
 /// but works everywhere.
-fn ensure_unused(conn: &Connection, path: &Path, outdated: &[(&Schema, i64)]) -> Result<(), Error> {
+fn ensure_unused(conn: &Connection, path: &Path, outdated: &[OutdatedComponent<'_>]) -> Result<(), Error> {
     let others = lock_holders::other_programs(path);
 
     let mut workers = Vec::new();
     // The registry in a backup lists the workers of its original.
     if !epoch::is_retired(conn)? {
-        for query in outdated
-            .iter()
-            .filter_map(|(schema, from)| schema.live_workers(*from))
-        {
+        for query in outdated.iter().filter_map(|component| component.live_workers()) {
             for worker in conn.prepare(query)?.query_map([], |row| row.get(0))? {
                 workers.push(worker?);
             }
@@ -251,14 +283,13 @@ fn find_unresolvable(tx: &Transaction<'_>) -> rusqlite::Result<Option<rusqlite::
     Ok(cause)
 }
 
-/// The components whose tables are missing or old, each with its version in the file, which is 0 for missing tables.
-/// Fails if the tables are newer than this build.
-fn outdated<'s>(conn: &Connection, schemas: &'s [Schema]) -> Result<Vec<(&'s Schema, i64)>, Error> {
+/// Fails if a component's tables are newer than this build.
+fn outdated<'s>(conn: &Connection, schemas: &'s [Schema]) -> Result<Vec<OutdatedComponent<'s>>, Error> {
     let versions = read_versions(conn)?;
     let mut outdated = Vec::new();
     for schema in schemas {
         match versions.need(schema.component, schema.upgrades) {
-            Need::Upgrade(found) => outdated.push((schema, found)),
+            Need::Upgrade(from) => outdated.push(OutdatedComponent { schema, from }),
             Need::NewerProgram(found) => {
                 return Err(Error::NewerSchema {
                     component: schema.component.to_owned(),
@@ -282,59 +313,27 @@ pub fn read_versions(conn: &Connection) -> rusqlite::Result<Versions> {
         .collect()
 }
 
-/// Returns the SQL that brings this file up to date, for an application's own migrations (DB-29). It is empty if there
-/// is nothing to do.
-pub fn script(conn: &Connection, schemas: &[Schema]) -> Result<String, Error> {
-    let schemas = [&[wakes::SCHEMA, history::SCHEMA], schemas].concat();
-    let mut statements = Vec::new();
-    for (schema, from) in outdated(conn, &schemas)? {
-        statements.extend(schema.live_workers(from).map(fail_unless_empty));
-        statements.extend(schema.scripts(conn, from)?.into_iter().map(|(_, script)| script));
-    }
-
-    if !statements.is_empty() {
-        statements.insert(0, format!("{VERSION_TABLE};"));
-    }
-    Ok(statements.join("\n"))
-}
-
-/// Statements that fail if the query finds a live worker. Outside a trigger, only a constraint can raise an error.
-fn fail_unless_empty(live_workers: &str) -> String {
-    let refusal = WorkerRegistry::REFUSAL;
-    format!(
-        "CREATE TEMP TABLE esker_upgrade (workers CONSTRAINT \"{refusal}: see esker_workers\" CHECK (workers = 0));\n\
-         INSERT INTO esker_upgrade SELECT count(*) FROM (\n{live_workers});\nDROP TABLE esker_upgrade;"
-    )
-}
-
-/// Opens a database in memory with the tables of these components, for tests of single statements.
-pub fn in_memory(schemas: &[Schema]) -> Result<Connection, Error> {
-    let conn = Connection::open_in_memory()?;
-    conn.execute_batch(&script(&conn, schemas)?)?;
-    Ok(conn)
-}
-
-/// Creates the tables of one component if `from` is 0, and otherwise upgrades them from that version. Fails for tables
-/// that exist without a recorded version.
-fn upgrade(tx: &Transaction<'_>, schema: &Schema, from: i64) -> Result<(), Error> {
+/// Creates or upgrades the tables of one component. Fails for tables that exist without a recorded version.
+fn upgrade(tx: &Transaction<'_>, outdated: OutdatedComponent<'_>) -> Result<(), Error> {
+    let OutdatedComponent { schema, from } = outdated;
     let component = schema.component;
-    if from == 0 && has_tables(tx, schema)? {
+    if outdated.is_missing() && has_tables(tx, schema)? {
         return Err(Error::NoVersion(component));
     }
 
-    for (version, script) in schema.scripts(tx, from)? {
-        tx.execute_batch(&script)
+    for script in outdated.scripts(tx)? {
+        tx.execute_batch(&script.sql)
             .map_err(|error| match Error::from(error) {
                 Error::Sqlite(cause) => Error::Migration {
                     component,
-                    version,
+                    version: script.from,
                     cause,
                 },
                 other => other,
             })?;
     }
 
-    if let Some(report) = schema.upgrade_report.filter(|_| from > 0) {
+    if let Some(report) = schema.upgrade_report.filter(|_| !outdated.is_missing()) {
         for line in tx.prepare(report)?.query_map([], |row| row.get::<_, String>(0))? {
             tracing::warn!("{}", line?);
         }

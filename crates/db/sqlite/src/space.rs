@@ -31,7 +31,7 @@ pub(crate) struct GrowthLimit {
     /// The limit from the options, which applies while the disk has enough space.
     max_pages: u32,
     /// The disk is low on space, so the file may not grow.
-    pub(crate) is_stopped: bool,
+    pub(crate) is_low_on_space: bool,
     /// The number of pages that the file may have now, or `None` if only SQLite's maximum applies.
     pub(crate) limit: Option<u32>,
 }
@@ -40,7 +40,7 @@ impl GrowthLimit {
     pub(crate) fn new(options: &Options) -> Self {
         Self {
             max_pages: options.max_pages.unwrap_or(SQLITE_MAX_PAGES),
-            is_stopped: false,
+            is_low_on_space: false,
             limit: options.max_pages,
         }
     }
@@ -48,7 +48,7 @@ impl GrowthLimit {
     /// Sets `max_page_count` when the disk becomes low on space, and resets it afterwards. Call it in a transaction.
     pub(crate) fn check(&mut self, conn: &Connection, shared: &Shared) -> rusqlite::Result<()> {
         let stop = is_low(shared);
-        if stop == self.is_stopped {
+        if stop == self.is_low_on_space {
             return Ok(());
         }
 
@@ -60,7 +60,7 @@ impl GrowthLimit {
         };
         conn.query_row(&format!("PRAGMA max_page_count = {max_pages}"), [], |_| Ok(()))?;
 
-        self.is_stopped = stop;
+        self.is_low_on_space = stop;
         self.limit = (max_pages < SQLITE_MAX_PAGES).then_some(max_pages);
         Ok(())
     }

@@ -49,34 +49,55 @@ const REMOVED_LOG_WAIT: Duration = Duration::from_secs(5);
 /// The longest pause between two attempts to copy the log of an idle store.
 const MAX_COPY_DELAY: Duration = Duration::from_mins(1);
 
+// The log's limits while the disk is nearly full, during background work, and during a bulk load.
 const LOW_SPACE_LIMIT_PAGES: u64 = 256;
-
 const BACKGROUND_LIMIT_PAGES: u64 = 1024;
-
 const MAX_BULK_LOAD_BYTES: u64 = 1 << 30;
 
 /// Decides when to checkpoint.
 pub(crate) struct Checkpoints {
-    /// The size of the log, in pages, at which it should be restarted.
-    limit: u64,
+    /// The size of the log, in pages, at which it is usually restarted. `limit_in_force` has the exceptions.
+    configured_limit: u64,
     /// The connection's normal wait for a lock, which is restored after a checkpoint has shortened it.
     busy_timeout: Duration,
     /// The failure of the last attempt to restart the log.
     failed_restart: Option<FailedRestart>,
     /// The size of the log, in pages, at which the next warning is due. It is twice the limit at first, and twice the
     /// log's size after each warning.
-    warn_at: u64,
-    /// The time without commits after which the log is copied.
-    idle: Duration,
-    /// The time of the next idle checkpoint. `None` if the database file has every commit.
-    copy_at: Option<Instant>,
-    /// The delay that `copy_at` was set with. It doubles after each incomplete copy.
-    copy_delay: Duration,
+    warn_at_pages: u64,
+    idle_copy: IdleCopy,
     /// The thread that copies a bulk load's log when it has nearly reached its limit.
     copier: Option<Copier>,
     other_writers: OtherWriters,
-    /// True while the writer polls for other programs' commits. False for a read-only handle, and after a fault.
-    is_active: bool,
+    /// False for a read-only handle, and after a fault.
+    polls_other_writers: bool,
+}
+
+/// The timer for the copy of an idle store's log.
+struct IdleCopy {
+    /// The time without commits after which the log is copied.
+    idle_time: Duration,
+    /// `None` if the database file has every commit.
+    due_at: Option<Instant>,
+    /// The delay that `due_at` was set with.
+    delay: Duration,
+}
+
+impl IdleCopy {
+    fn schedule(&mut self, delay: Duration) {
+        self.delay = delay;
+        self.due_at = Instant::now().checked_add(delay);
+    }
+
+    /// Schedules another attempt after an incomplete copy.
+    fn back_off(&mut self) {
+        self.schedule((2 * self.delay).min(MAX_COPY_DELAY));
+    }
+
+    /// `None` if there is nothing to copy.
+    fn time_left(&self) -> Option<Duration> {
+        Some(self.due_at?.saturating_duration_since(Instant::now()))
+    }
 }
 
 /// Why the log could not be restarted, and when the next attempt is due.
@@ -89,54 +110,44 @@ impl Checkpoints {
     pub(crate) fn new(options: &Options) -> Self {
         let limit = options.wal_limit / u64::from(PAGE_SIZE);
         let mut this = Self {
-            limit,
+            configured_limit: limit,
             busy_timeout: options.busy_timeout,
             failed_restart: None,
-            warn_at: 2 * limit,
-            idle: options.idle_checkpoint,
-            copy_at: None,
-            copy_delay: options.idle_checkpoint,
+            warn_at_pages: 2 * limit,
+            idle_copy: IdleCopy {
+                idle_time: options.idle_checkpoint,
+                due_at: None,
+                delay: options.idle_checkpoint,
+            },
             copier: None,
             other_writers: OtherWriters::new(),
-            is_active: !options.read_only,
+            polls_other_writers: !options.read_only,
         };
         // A process that was killed may have left a log.
         if !options.read_only {
-            this.copy_after(options.idle_checkpoint);
+            this.note_commit();
         }
         this
     }
 
     /// Notes that the database file may lack a commit.
     pub(crate) fn note_commit(&mut self) {
-        self.copy_after(self.idle);
-    }
-
-    /// Schedules the next idle checkpoint.
-    fn copy_after(&mut self, copy_delay: Duration) {
-        self.copy_delay = copy_delay;
-        self.copy_at = Instant::now().checked_add(copy_delay);
-    }
-
-    /// The time until the log should be copied if no request comes before. `None` if there is nothing to copy.
-    pub(crate) fn until_copy(&self) -> Option<Duration> {
-        let at = self.copy_at?;
-        Some(at.saturating_duration_since(Instant::now()))
+        self.idle_copy.schedule(self.idle_copy.idle_time);
     }
 
     /// The time until [`run_due`](Self::run_due) has work. `None` if it never has.
     pub(crate) fn next_due(&self) -> Option<Duration> {
-        let poll = self.is_active.then(|| self.other_writers.until_poll());
-        poll.into_iter().chain(self.until_copy()).min()
+        let poll = self.polls_other_writers.then(|| self.other_writers.until_poll());
+        poll.into_iter().chain(self.idle_copy.time_left()).min()
     }
 
     /// Polls for other processes' commits and copies an idle log, if either is due.
     pub(crate) fn run_due(&mut self, db: &WriterConnection, shared: &Shared) {
-        if self.is_active && self.other_writers.until_poll().is_zero() {
+        if self.polls_other_writers && self.other_writers.until_poll().is_zero() {
             self.run_for_others(db, shared);
         }
 
-        if self.until_copy() != Some(Duration::ZERO) {
+        if self.idle_copy.time_left() != Some(Duration::ZERO) {
             return;
         }
         if shared.check_files().is_ok() {
@@ -151,39 +162,44 @@ impl Checkpoints {
         self.copier.is_some()
     }
 
+    /// Waits for the copier's thread, if there is one.
+    fn join_copier(&mut self) {
+        self.copier = None;
+    }
+
     /// Copies the log to the database file, without waiting for readers. After that, a copy of this file alone is complete
     /// (DB-02).
     pub(crate) fn copy(&mut self, db: &WriterConnection, shared: &Shared) {
-        self.copier = None;
+        self.join_copier();
         let is_stamped = stamp_before_checkpoint(db, shared);
         // A complete checkpoint removes the mark. If the mark is still there, or the stamp has failed, try again later.
         if shared.copy_log(&db.conn) && is_stamped && !mark::is_in(size(&shared.location.path)) {
             // The next commit restarts the log.
             shared.counters.wal_pages.set(0);
-            self.copy_at = None;
+            self.idle_copy.due_at = None;
         } else {
             // A reader needs the old pages, or another process writes or copies the log now.
-            self.copy_after((2 * self.copy_delay).min(MAX_COPY_DELAY));
+            self.idle_copy.back_off();
         }
     }
 
     /// The size of the log, in pages, at which it is restarted now. Background work asks for a short log, because writes
     /// wait for each checkpoint.
-    fn limit_in_force(&self, shared: &Shared, little_space: bool) -> u64 {
-        if little_space {
-            self.limit.min(LOW_SPACE_LIMIT_PAGES)
+    fn limit_in_force(&self, shared: &Shared, is_low_on_space: bool) -> u64 {
+        if is_low_on_space {
+            self.configured_limit.min(LOW_SPACE_LIMIT_PAGES)
         } else if let Some(bulk_limit) = bulk_load_limit(shared) {
-            self.limit.max(bulk_limit)
+            self.configured_limit.max(bulk_limit)
         } else if shared.wants_short_log.load(Ordering::Relaxed) {
-            self.limit.min(BACKGROUND_LIMIT_PAGES)
+            self.configured_limit.min(BACKGROUND_LIMIT_PAGES)
         } else {
-            self.limit
+            self.configured_limit
         }
     }
 
     /// Returns `true` if [`restart_if_full`](Self::restart_if_full) has a restart to attempt.
-    pub(crate) fn is_log_full(&self, shared: &Shared, little_space: bool) -> bool {
-        shared.counters.wal_pages.get() >= self.limit_in_force(shared, little_space)
+    pub(crate) fn is_log_full(&self, shared: &Shared, is_low_on_space: bool) -> bool {
+        shared.counters.wal_pages.get() >= self.limit_in_force(shared, is_low_on_space)
     }
 
     /// Restarts the log if it has reached its limit and no reader prevents it. The limit is small while the disk has little
@@ -192,44 +208,48 @@ impl Checkpoints {
         &mut self,
         db: &WriterConnection,
         shared: &Arc<Shared>,
-        little_space: bool,
+        is_low_on_space: bool,
     ) {
         if shared.check_no_fault().is_err() {
             return;
         }
 
         let pages = shared.counters.wal_pages.get();
-        let limit = self.limit_in_force(shared, little_space);
+        let limit = self.limit_in_force(shared, is_low_on_space);
 
-        // Below the limit, no restart is due unless the copier has finished. The copier starts at seven eighths of the
-        // limit, but not below the configured limit, so only a bulk load's longer log gets one.
-        if pages < limit && !self.copier.as_ref().is_some_and(Copier::is_finished) {
-            if pages >= self.limit.max(limit / 8 * 7) && self.failed_restart.is_none() {
+        // A finished copier makes the restart due early, while little is left to copy.
+        let has_copier_finished = || self.copier.as_ref().is_some_and(Copier::is_finished);
+        if pages < limit && !has_copier_finished() {
+            // This is never below the configured limit, so only a bulk load's longer log gets a copier.
+            let start_copier_at = self.configured_limit.max(limit / 8 * 7);
+            if pages >= start_copier_at && self.failed_restart.is_none() {
                 self.copier.get_or_insert_with(|| Copier::start(shared));
             }
             return;
         }
 
-        self.copier = None;
+        self.join_copier();
         // A request for a short log applies to one checkpoint only.
         shared.wants_short_log.store(false, Ordering::Relaxed);
-        let is_due = self
-            .failed_restart
-            .as_ref()
-            .is_none_or(|failed_restart| failed_restart.retry_at <= Instant::now());
-        if is_due {
-            let kept_bytes = self.limit.max(limit) * u64::from(PAGE_SIZE);
+        if !self.is_waiting_to_retry() {
+            let kept_bytes = self.configured_limit.max(limit) * u64::from(PAGE_SIZE);
             // SQLite cuts a restarted log to this size. If this fails, the earlier size applies, which is harmless.
             drop(db.conn.pragma_update(None, "journal_size_limit", kept_bytes));
             self.restart(db, shared);
         }
 
         if let Some(failed_restart) = &self.failed_restart
-            && pages >= self.warn_at.max(2 * limit)
+            && pages >= self.warn_at_pages.max(2 * limit)
         {
-            self.warn_at = 2 * pages;
-            warn(&failed_restart.reason, pages, shared);
+            self.warn_at_pages = 2 * pages;
+            warn_of_growth(&failed_restart.reason, pages, shared);
         }
+    }
+
+    fn is_waiting_to_retry(&self) -> bool {
+        self.failed_restart
+            .as_ref()
+            .is_some_and(|failed| failed.retry_at > Instant::now())
     }
 
     /// Copies the log, and then waits briefly for its last readers. A failure is recorded in `failed_restart`.
@@ -257,25 +277,25 @@ impl Checkpoints {
         shared.counters.checkpoints.increment();
         shared.counters.wal_pages.set(0);
         // A raised threshold means that a warning was logged, so report that the problem is over.
-        if self.warn_at > 2 * self.limit {
+        if self.warn_at_pages > 2 * self.configured_limit {
             tracing::info!("the write-ahead log was reset");
         }
-        self.warn_at = 2 * self.limit;
+        self.warn_at_pages = 2 * self.configured_limit;
         self.failed_restart = None;
     }
 
     /// Ends the checkpoints of a handle that a fault has stopped: a file was replaced or restored, or a flush failed.
     pub(crate) fn stop_after_fault(&mut self, db: &WriterConnection, shared: &Shared) {
-        let has_commits = self.copy_at.take().is_some();
-        self.copier = None;
-        self.is_active = false;
+        let has_uncopied_commits = self.idle_copy.due_at.take().is_some();
+        self.join_copier();
+        self.polls_other_writers = false;
 
         // On close, SQLite would delete whichever files now have the paths of the log and its index, or
         // repeat a failed flush.
         checkpoint::keep_log(&db.conn);
         db.busy_timeout.set(REMOVED_LOG_WAIT.min(self.busy_timeout));
         match shared.check_no_fault() {
-            Err(Error::Replaced(_)) if has_commits => Self::save_removed_log(db, shared),
+            Err(Error::Replaced(_)) if has_uncopied_commits => Self::save_removed_log(db, shared),
             // The file's content was replaced. Empty the log, or the next open would apply its old pages to that file.
             Err(Error::Restored(_)) => drop(shared.checkpoint(&db.conn, CheckpointMode::TRUNCATE)),
             _ => {}
@@ -311,7 +331,7 @@ fn bulk_load_limit(shared: &Shared) -> Option<u64> {
 }
 
 /// Warns that the log has grown to `pages`, because `error` prevents its restart.
-fn warn(error: &Error, pages: u64, shared: &Shared) {
+fn warn_of_growth(error: &Error, pages: u64, shared: &Shared) {
     let mib = (pages * u64::from(PAGE_SIZE)) >> 20;
     let path = shared.location.path.display();
     if matches!(error, Error::Busy) {

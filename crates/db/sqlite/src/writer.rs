@@ -5,7 +5,8 @@
 //! commit. While the flusher syncs that commit to disk (`flusher.rs`), the next group forms. Groups therefore
 //! grow with the load, and a lone write waits for no timer.
 //!
-//! `writer/transaction.rs` begins and commits each transaction, and `writer/held.rs` serves the held ones.
+//! This file has the thread's loop, the choice of who flushes, and the shutdown. `writer/group.rs` runs a group, and
+//! `writer/held.rs` a held transaction. Both begin and commit through `writer/transaction.rs`.
 //!
 //! # Invariants
 //!
@@ -18,6 +19,8 @@
 //! - A caller is told that its write has committed only once the commit is as durable as
 //!   [`Options::synchronous`](crate::Options::synchronous) asks, unless it has waived the flush.
 
+mod contention;
+mod group;
 mod held;
 mod lending;
 mod transaction;
@@ -25,20 +28,18 @@ mod transaction;
 use std::{
     collections::VecDeque,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::Arc,
     thread::JoinHandle,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use esker_db_api::panic_message;
-
 use tokio::sync::watch;
 
 pub(crate) use self::lending::IdleWriter;
-use self::transaction::CommittedState;
+use self::{contention::Contention, transaction::CommittedState};
 use crate::{
     Error,
-    after_commit::AfterCommit,
     connection::WriterConnection,
     flusher::Flusher,
     history::RestoreDetector,
@@ -52,10 +53,6 @@ use crate::{
     write::Write,
 };
 
-/// A group takes no further write once it has changed this many rows. Its flush then overlaps with the next
-/// write.
-const MAX_GROUP_ROWS: u64 = 10_000;
-
 /// After this many commits in a row that no other write has overlapped, the writer flushes on its own thread.
 const LONE_COMMITS_TO_FLUSH_HERE: u32 = 4;
 
@@ -67,6 +64,7 @@ pub(crate) struct Writer {
     /// Requests that were taken from the queue, in order.
     pending: VecDeque<Request>,
     checkpoints: Checkpoints,
+    /// Keeps the file from growing while the disk is nearly full.
     growth: GrowthLimit,
     /// `None` if a commit need not be flushed before its callers are answered.
     flusher: Option<Flusher>,
@@ -77,15 +75,12 @@ pub(crate) struct Writer {
     data_version: i64,
     /// The state at the last commit that needed a flush.
     last_commit: Option<CommittedState>,
+    /// Writes the log's mark and stamps.
     evidence: CommitEvidence,
     restore_detector: RestoreDetector,
-    /// Other processes count as writing until then.
-    contended_until: Option<Instant>,
-    /// The lock stays free for other processes until then.
-    yields_until: Option<Instant>,
+    contention: Contention,
     /// Takes the write lock, and leaves gaps in which other programs can get it.
     pacer: Pacer,
-
     /// Set while the disk is full, to SQLite's counter of changed rows when that was found. Only a commit that changes
     /// rows shows that there is space again.
     changes_when_full: Option<u64>,
@@ -117,26 +112,32 @@ impl Writer {
             last_commit: None,
             evidence: CommitEvidence::default(),
             restore_detector,
-            contended_until: None,
-            yields_until: None,
+            contention: Contention::default(),
             pacer: Pacer::default(),
             changes_when_full: None,
             _ended: ended,
         }
     }
 
-    /// Serves requests until the queue is closed and empty. Then it waits for the other threads and empties
-    /// the log.
+    /// Serves requests until the queue is closed and empty. Then it shuts down.
     pub(crate) fn run(mut self: Box<Self>, idle: &IdleWriter) {
         let _guard = CloseOnPanic(self.shared.clone());
         loop {
+            if self.pending.is_empty() {
+                self.run_due_checkpoints();
+            }
             match self.next_request() {
                 Popped::Item(request) => self.serve(request),
+                // The queue is empty.
                 Popped::TimedOut => self = idle.lend_until_needed(self),
                 Popped::Closed => break,
             }
         }
+        self.stop_other_threads();
+        self.finish_log();
+    }
 
+    fn stop_other_threads(&mut self) {
         // Dropping the flusher waits until every commit is flushed and answered.
         self.flusher = None;
         for reader in self.readers.drain(..) {
@@ -144,9 +145,11 @@ impl Writer {
         }
         self.shared.readers.close(self.shared.options.readers);
         self.shared.watcher.join();
+    }
 
-        // SQLite's last connection checkpoints and removes the log when it closes. The two `spare_` functions keep the
-        // log if the database file would still have a mark that asks for it.
+    /// Prepares the log for the close. SQLite's last connection checkpoints and removes it then. The two `spare_`
+    /// functions keep it if the database file would still have a mark that asks for it.
+    fn finish_log(&mut self) {
         let location = &self.shared.location;
         if self.shared.options.read_only {
             if !location.lacks_log {
@@ -166,17 +169,19 @@ impl Writer {
         }
     }
 
-    /// The next request, without waiting. When it takes one from the queue, it moves the requests behind it to
-    /// `pending`, up to the size of a group. The checkpoints that are due come first.
-    fn next_request(&mut self) -> Popped<Request> {
-        if let Some(request) = self.pending.pop_front() {
-            return Popped::Item(request);
-        }
+    fn run_due_checkpoints(&mut self) {
         if self.checkpoints.next_due() == Some(Duration::ZERO) {
             self.restore_detector.poll(&self.db.conn, &self.shared);
             self.checkpoints.run_due(&self.db, &self.shared);
         }
+    }
 
+    /// The next request, without waiting. When it takes one from the queue, it moves the requests behind it to
+    /// `pending`, up to the size of a group.
+    fn next_request(&mut self) -> Popped<Request> {
+        if let Some(request) = self.pending.pop_front() {
+            return Popped::Item(request);
+        }
         let popped = self.shared.writes.pop_now();
         if let Popped::Item(_) = popped {
             self.take_waiting(self.shared.options.max_batch - 1);
@@ -185,129 +190,35 @@ impl Writer {
     }
 
     fn serve(&mut self, request: Request) {
-        self.note_overlap();
+        self.end_lone_streak_on_overlap();
         match request {
             Request::Write(write) => {
                 let begun = self.begin(Pacer::begin);
                 self.group_commit(begun, write, self.shared.options.max_batch);
             }
-            Request::Begin(begin) => self.hold(begin),
+            Request::Begin(begin) => self.run_held_transaction(begin),
         }
         self.checkpoints
-            .restart_if_full(&self.db, &self.shared, self.growth.is_stopped);
+            .restart_if_full(&self.db, &self.shared, self.growth.is_low_on_space);
     }
 
     fn take_waiting(&mut self, most: usize) {
         self.shared.writes.take_waiting(&mut self.pending, most);
     }
 
-    /// The next pending write, unless the next request needs a transaction of its own.
-    fn next_write(&mut self) -> Option<Box<dyn Write>> {
-        match self.pending.pop_front()? {
-            Request::Write(write) if !write.is_alone() => Some(write),
-            request => {
-                self.pending.push_front(request);
-                None
-            }
-        }
-    }
-
-    /// Runs up to `most` writes in the transaction that has begun, and answers them after its commit.
-    fn group_commit(&mut self, begun: Result<(), Error>, first: Box<dyn Write>, most: usize) {
-        let mut done: Vec<Box<dyn Write>> = Vec::with_capacity(self.pending.len() + 1);
-        let mut after = AfterCommit::default();
-        let is_alone = first.is_alone();
-        let mut next = Some(first);
-        let full_at = self.db.conn.total_changes() + MAX_GROUP_ROWS;
-
-        let result = begun.and_then(|()| {
-            after.page_limit = self.growth.limit;
-            while let Some(mut write) = next.take() {
-                let result = self.run_write(&mut *write, &mut after);
-                done.push(write);
-                result?;
-                if is_alone || self.db.conn.total_changes() >= full_at {
-                    break;
-                }
-
-                // Writes that arrived in the meantime join this commit.
-                if self.pending.is_empty() {
-                    self.take_waiting(most.saturating_sub(done.len()));
-                }
-                if self.pending.is_empty() && done.len() < most {
-                    self.wait_while_flushing();
-                }
-                if done.len() < most {
-                    next = self.next_write();
-                }
-            }
-
-            // The restore detector measures the store's progress partly by the rows of wakes (DB-23). Losing one in a
-            // power cut would look like a restore, so a commit with wakes is always flushed.
-            let needs_flush = after.wakes.len() > 0 || done.iter().any(|write| write.needs_flush());
-            self.commit(&after, needs_flush)
-        });
-
-        if after.found_damage || result.as_ref().is_err_and(Error::is_damage) {
-            self.shared.note_damage();
-        }
-
-        match result {
-            Ok(()) => {
-                self.note_disk_full(after.found_no_space || done.iter().any(|write| write.found_disk_full()));
-                after.run(&self.shared.hub);
-                if done.len() > 1 {
-                    self.lone_commits = 0;
-                }
-                self.when_durable(move |flushed| {
-                    for mut write in done {
-                        if let Err(error) = &flushed {
-                            write.fail(error);
-                        }
-                        answer(write);
-                    }
-                });
-                self.restore_detector.after_commit(&self.db.conn, &self.shared);
-            }
-            Err(error) => {
-                // If the transaction could not begin, the writes behind the first have waited for the lock as
-                // long as it has, and fail with it.
-                if let Some(first) = next {
-                    done.push(first);
-                    while done.len() < most
-                        && let Some(write) = self.next_write()
-                    {
-                        done.push(write);
-                    }
-                }
-
-                for write in &mut done {
-                    write.fail(&error);
-                }
-                if done.iter().any(|write| write.found_disk_full()) || error.is_full() {
-                    self.note_disk_full(true);
-                }
-                self.shared.is_failing.store(true, Relaxed);
-                for write in done {
-                    answer(write);
-                }
-            }
-        }
-    }
-
     /// Calls `then` when everything committed so far is as durable as
     /// [`Options::synchronous`](crate::Options::synchronous) asks.
     fn when_durable(&mut self, then: impl FnOnce(Result<(), Error>) + Send + 'static) {
-        self.note_overlap();
+        self.end_lone_streak_on_overlap();
         // A lone caller leaves the writer nothing else to do, so flushing on this thread saves two context switches.
-        let is_lone = self.lone_commits >= LONE_COMMITS_TO_FLUSH_HERE;
+        let is_lone = self.has_lone_caller();
         self.lone_commits = self.lone_commits.saturating_add(1);
 
         match &self.flusher {
             Some(flusher) if is_lone => {
                 let result = flusher.flush_here();
                 // Look for overlap before answering. Afterwards, a waiting request could be the same caller's next one.
-                self.note_overlap();
+                self.end_lone_streak_on_overlap();
                 then(result);
             }
             Some(flusher) => flusher.when_durable(then),
@@ -316,22 +227,16 @@ impl Writer {
         }
     }
 
+    fn has_lone_caller(&self) -> bool {
+        self.lone_commits >= LONE_COMMITS_TO_FLUSH_HERE
+    }
+
     /// Resets `lone_commits` if the flusher is busy or a request is waiting. The next flushes then run on the
     /// flusher's thread, so that the writer can go on.
-    fn note_overlap(&mut self) {
+    fn end_lone_streak_on_overlap(&mut self) {
         let is_flushing = self.flusher.as_ref().is_some_and(Flusher::is_busy);
         if is_flushing || !self.pending.is_empty() || self.shared.writes.len() > 0 {
             self.lone_commits = 0;
-        }
-    }
-
-    /// Waits for one more request while earlier commits are being flushed. To commit now would gain nothing:
-    /// the commit would only wait for the disk.
-    fn wait_while_flushing(&mut self) {
-        if let Some(flusher) = &self.flusher
-            && let Some(request) = self.shared.writes.pop_while(|| flusher.is_busy())
-        {
-            self.pending.push_back(request);
         }
     }
 }

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::wal::CheckpointMode;
 
-use super::{Checkpoints, RESTART_WAIT, warn};
+use super::{Checkpoints, RESTART_WAIT, warn_of_growth};
 use crate::{
     Error,
     checkpoint::{self, LogProgress},
@@ -126,9 +126,9 @@ impl Checkpoints {
             Err(error) => {
                 shared.counters.checkpoints_held_up.increment();
                 // Warn only if this attempt has made no progress, and again only when the log has doubled.
-                if self.other_writers.copied == copied_before && pages >= self.warn_at {
-                    self.warn_at = 2 * pages;
-                    warn(&error, pages, shared);
+                if self.other_writers.copied == copied_before && pages >= self.warn_at_pages {
+                    self.warn_at_pages = 2 * pages;
+                    warn_of_growth(&error, pages, shared);
                 }
             }
         }
@@ -137,11 +137,11 @@ impl Checkpoints {
     /// The checkpoint that the log needs if its file has this many pages: a truncation above 1.5 times the limit, and a
     /// restart if more than 1.25 times the limit is in use.
     fn due_reset(&self, db: &WriterConnection, file_pages: u64) -> Option<CheckpointMode> {
-        if file_pages > self.limit + self.limit / 2 {
+        if file_pages > self.configured_limit + self.configured_limit / 2 {
             return Some(CheckpointMode::TRUNCATE);
         }
 
-        let restart_at = self.limit + self.limit / 4;
+        let restart_at = self.configured_limit + self.configured_limit / 4;
         let is_full = file_pages > restart_at && pages_in_use(db).is_ok_and(|pages| pages > restart_at);
         is_full.then_some(CheckpointMode::RESTART)
     }

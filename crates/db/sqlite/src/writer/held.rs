@@ -12,7 +12,7 @@ use crate::{
 
 impl Writer {
     /// Serves one held transaction from its begin to its end. All other writes wait.
-    pub(super) fn hold(&mut self, begin: BeginHeld) {
+    pub(super) fn run_held_transaction(&mut self, begin: BeginHeld) {
         let BeginHeld { calls, caller } = begin;
         if caller.is_closed() {
             return;

@@ -5,10 +5,10 @@
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use super::{LONE_COMMITS_TO_FLUSH_HERE, Writer};
+use super::Writer;
 use crate::{savepoint::execute, write::Write};
 
 /// Holds the writer while its thread waits for a request.
@@ -42,11 +42,15 @@ impl IdleWriter {
 
 impl Writer {
     fn write_here(&mut self, write: Box<dyn Write>) -> Result<(), Box<dyn Write>> {
-        self.note_overlap();
-        let is_lone = self.lone_commits >= LONE_COMMITS_TO_FLUSH_HERE && !self.shared.writes.is_closed();
-        let would_pause =
-            self.yields_until.is_some_and(|until| until > Instant::now()) || self.pacer.may_pause();
-        if !is_lone || would_pause || self.checkpoints.is_log_full(&self.shared, self.growth.is_stopped) {
+        self.end_lone_streak_on_overlap();
+        let is_lone = self.has_lone_caller() && !self.shared.writes.is_closed();
+        let would_pause = self.contention.is_yielding() || self.pacer.may_pause();
+        if !is_lone
+            || would_pause
+            || self
+                .checkpoints
+                .is_log_full(&self.shared, self.growth.is_low_on_space)
+        {
             return Err(write);
         }
 

@@ -3,11 +3,7 @@
 //! Around SQLite's own statements, this takes turns with other processes, checks the files, and leaves the evidence for
 //! the next open (`pairing.rs`).
 
-use std::{
-    sync::atomic::Ordering::Relaxed,
-    thread::sleep,
-    time::{Duration, Instant},
-};
+use std::sync::atomic::Ordering::Relaxed;
 
 use rusqlite::Connection;
 
@@ -15,22 +11,14 @@ use super::Writer;
 use crate::{
     Error, Savepoint,
     after_commit::AfterCommit,
-    busy_timeout::LOCK_POLL,
     checkpoint,
     pacer::Pacer,
     savepoint::{data_version, execute, roll_back},
     write::Write,
 };
 
-/// How long the write lock stays free after a commit while other processes write too. It is twice their pause
-/// between two attempts, so that each of them has a chance to take the lock.
-const YIELD_TIME: Duration = LOCK_POLL.saturating_mul(2);
-
-/// How long another process counts as writing after one of its commits was seen. This spans several yields,
-/// because a process can miss one on a loaded machine.
-const CONTENTION_TIME: Duration = Duration::from_millis(100);
-
-/// What shows whether anything has been committed between two moments.
+/// Two counters, one of which changes with each commit that writes. If both are unchanged, there is nothing new to
+/// flush.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) struct CommittedState {
     data_version: i64,
@@ -57,7 +45,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Begins a transaction, which `take_lock` gives the write lock.
+    /// Begins a transaction. `take_lock` runs the `BEGIN` that takes the write lock.
     pub(super) fn begin(
         &mut self,
         take_lock: impl FnOnce(&mut Pacer, &Connection) -> rusqlite::Result<()>,
@@ -66,10 +54,7 @@ impl Writer {
             return Err(Error::ReadOnly);
         }
 
-        if let Some(until) = self.yields_until.take() {
-            sleep(until.saturating_duration_since(Instant::now()));
-        }
-
+        self.contention.finish_yielding();
         self.shared.check_no_fault()?;
         let conn = &self.db.conn;
         roll_back(conn);
@@ -89,7 +74,7 @@ impl Writer {
             // Except at the first transaction, that also means contention. Yield the lock after the next commits, and
             // withdraw a bulk load's permission to let the log grow long.
             if version != self.data_version && self.data_version != 0 {
-                self.contended_until = Some(Instant::now() + CONTENTION_TIME);
+                self.contention.note_other_writer();
                 self.shared.wants_long_log.store(false, Relaxed);
             }
 
@@ -149,12 +134,7 @@ impl Writer {
             }
         }
 
-        // While other processes write too, the next `begin` first leaves the lock free for them.
-        if let Some(until) = self.contended_until {
-            let now = Instant::now();
-            self.contended_until = Some(until).filter(|until| *until > now);
-            self.yields_until = Some(now + YIELD_TIME);
-        }
+        self.contention.yield_if_contended();
         committed
     }
 
