@@ -5,21 +5,24 @@
 //! command becomes the leader itself.
 
 mod describe;
+mod readers;
+mod trial;
 
 use std::{sync::Arc, time::Duration};
 
 use anyhow::Context as _;
-use esker_events_api::{EventStore, Options, audience::held};
-use esker_events_memory::MemoryStore;
-use esker_nostr::Filter;
-use esker_relay::internal::{Administration, Change, ChangeError, ROOM_RECORD, Readership, Relay, Subject};
+use esker_relay::internal::{Administration, Change, Relay, Subject};
 
-pub(crate) use self::describe::{entry_of, events, sentence, shown, to_json, with_files};
+pub(crate) use self::{
+    describe::{entry_of, events, sentence, shown, to_json, with_files},
+    readers::{has_room_records, has_rooms, readership},
+    trial::access_after_trial,
+};
 use crate::{
     commands::serve::policies,
     config::Config,
     context::Context,
-    exit::{Exit, Usage},
+    exit::Exit,
     output,
     store::{self, Access, OpenStore, Purpose, jobs_only::JobDatabase},
 };
@@ -34,22 +37,6 @@ pub(crate) struct Settings {
     /// Reads and changes the settings directly in the store, whether or not a relay is running.
     pub(crate) relay: Administration,
     pub(crate) json: bool,
-}
-
-/// True if the configuration or the store has rooms, or the store has a held reply.
-pub(crate) async fn has_rooms(config: &Config, events: &dyn EventStore) -> anyhow::Result<bool> {
-    Ok(config.rooms.enabled || has_room_records(events).await? || held::count(events, 1).await? > 0)
-}
-
-pub(crate) async fn has_room_records(events: &dyn EventStore) -> anyhow::Result<bool> {
-    let filter = Filter::default().kinds([ROOM_RECORD]).limit(1);
-    if !events.query([filter].into()).await?.is_empty() {
-        return Ok(true);
-    }
-
-    // A damaged index can lack rows without causing an error, so the statistics count too.
-    let stats = events.stats().await;
-    Ok(stats.is_ok_and(|stats| stats.kinds.iter().any(|row| row.kind == ROOM_RECORD)))
 }
 
 /// Opens the store, and reads its settings. The caller closes the store. Reading adds no tables to a file that has only events.
@@ -72,82 +59,12 @@ pub(crate) async fn open_for(config: &Config, access: Access) -> anyhow::Result<
     Ok((store, relay))
 }
 
-/// Reads who may read the events of an open store. It needs no more of the store than its events.
-pub(crate) async fn readership(config: &Config, events: &Arc<dyn EventStore>) -> Readership {
-    let mut settings = None;
-    if store::has_coordination(config) {
-        settings = store::open(config, Purpose::Coordination, Access::Read)
-            .await
-            .ok();
-    }
-    let coordination = settings
-        .as_ref()
-        .and_then(|store| store.coordination().ok().cloned());
-
-    // A store that is too damaged to answer is assumed to have rooms.
-    let may_have_rooms = has_room_records(&**events).await.unwrap_or(true);
-    let readership = Readership::load(events, coordination, policies::setup(config), may_have_rooms).await;
-    if let Some(store) = settings {
-        store.close().await;
-    }
-    readership
-}
-
 pub(crate) fn relay(config: &Config, store: &OpenStore) -> anyhow::Result<Relay> {
     Ok(Relay(
         Arc::clone(store.events()),
         store.coordination()?.clone(),
         policies::setup(config),
     ))
-}
-
-/// Chooses the access for a change that may be a relay's first, and so may have to create the
-/// store.
-///
-/// A refused command must leave no new store behind (RELAY-80). So `trial` first makes the change
-/// on an empty store in memory.
-pub(crate) async fn access_after_trial(
-    config: &Config,
-    trial: impl AsyncFnOnce(&Administration) -> anyhow::Result<()>,
-) -> anyhow::Result<Access> {
-    let file = store::file(config);
-    let is_job_database = JobDatabase::find(config, &store::configured(config)?)
-        .await?
-        .is_some();
-
-    // The relay's file exists, so nothing will be created and no trial is needed.
-    if !is_job_database && file.as_ref().is_some_and(|file| file.exists()) {
-        return Ok(Access::Announce);
-    }
-    // The relative path names an existing store when it is resolved from the configuration's folder. The user probably
-    // means that store, so a second one must not be created in the working folder.
-    if !is_job_database && store::probably_meant_file(config).is_some() {
-        return Ok(Access::Change);
-    }
-
-    let events = Arc::new(MemoryStore::open(Options::default()));
-    let coordination = esker_coord::open("memory:").await?;
-    let empty = Administration::open(events, coordination, policies::setup(config)).await?;
-    // A store without a file, such as one on PostgreSQL, may exist and accept what the empty one has refused.
-    match (trial(&empty).await, file) {
-        (Ok(()), _) => Ok(Access::Announce),
-        (Err(error), _) if is_job_database => Err(error),
-        (Err(_), None) => Ok(Access::Change),
-        (Err(error), Some(file)) => {
-            let text = format!(
-                "{error:#}\nnote: this was tried on an empty store, because there is no store at {}{}",
-                file.display(),
-                store::missing_hint(config)
-            );
-            let is_usage =
-                error.is::<Usage>() || matches!(error.downcast_ref(), Some(ChangeError::Invalid(_)));
-            Err(if is_usage {
-                Usage(text).into()
-            } else {
-                anyhow::Error::msg(text)
-            })
-        }
-    }
 }
 
 /// Runs `work` on the settings, and closes the store afterwards.
@@ -274,6 +191,7 @@ impl Settings {
         Ok(items.iter().map(to_line).try_for_each(output::line)?)
     }
 
+    /// Prints the change with this number, which has affected `files` uploaded files.
     pub(crate) fn print(&self, number: i64, files: u64) -> anyhow::Result<()> {
         let listed = &self.relay.change_at(number).context(NO_LONGER_LISTED)?;
         let text = format!("change {number}: {}", sentence(listed, files));

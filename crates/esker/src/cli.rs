@@ -95,7 +95,7 @@ enum Command {
     /// Back up the whole store to a new file, even while it is in use
     Backup(backup::BackupArgs),
     /// Replace the store with a backup, and keep later bans and deletions
-    Restore(restore::Restore),
+    Restore(restore::RestoreArgs),
     /// Replace the secret of the console's sessions, or the relay's key
     Rotate(rotate::Rotate),
     /// Verify the store's indexes and counters, and optionally repair them

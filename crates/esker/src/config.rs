@@ -3,6 +3,7 @@
 //!
 //! - [`keys`] declares every key, and [`sections`] has the macro for that.
 //! - [`Values`] holds a valid value for each key by its name. Files, variables and flags are read into it.
+//! - [`Config`] has the same values as typed fields. It is deserialized from the finished [`Values`].
 
 mod checks;
 mod conflicts;
@@ -10,6 +11,7 @@ mod fields;
 mod file;
 mod foreign;
 mod keys;
+mod origin;
 mod problems;
 mod render;
 pub(crate) mod sections;
@@ -19,6 +21,7 @@ mod variables;
 
 pub(crate) use foreign::translate;
 pub(crate) use keys::is_reloaded;
+pub(crate) use origin::{Origin, Origins};
 pub(crate) use render::{ListedKey, reference};
 
 use std::{
@@ -44,22 +47,6 @@ pub(crate) enum Value {
     Integer(i64),
     /// `true` or `false`.
     Bool(bool),
-}
-
-/// The origin of a value.
-#[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub(crate) enum Origin {
-    /// The default, as nothing sets the key.
-    #[default]
-    Default,
-    /// A file and a line number.
-    File(PathBuf, usize),
-    /// An environment variable.
-    Variable(String),
-    /// A flag.
-    Flag(String),
-    /// The default of another relay, whose configuration leaves the value out.
-    Foreign(&'static str),
 }
 
 /// The file and flags of a configuration, from which it can be loaded again.
@@ -91,21 +78,26 @@ impl Sources {
         let sets = self.sets.iter().filter_map(|set| set.split('=').next());
         flags.chain(sets).any(|key| key.trim() == "store")
     }
-}
 
-/// The origins of the keys that commands ask about. Every load looks all of them up, so a mistyped name cannot go unnoticed.
-#[derive(Debug, Default, Clone)]
-pub(crate) struct Origins {
-    pub(crate) store: Origin,
-    pub(crate) listen: Origin,
-    pub(crate) relay_url: Origin,
-    pub(crate) proxy_trusted: Origin,
-    pub(crate) proxy_header: Origin,
-    pub(crate) search_folder: Origin,
-    pub(crate) backup_folder: Origin,
-    pub(crate) media_folder: Origin,
-    pub(crate) sqlite_wal_bytes: Origin,
-    pub(crate) log_level: Origin,
+    /// Applies the flags, and then `--set`.
+    fn read_flags(&self, values: &mut Values, problems: &mut Problems) {
+        for KeyFlag { flag, key, value } in &self.flags {
+            values.set_text(key, value, Origin::Flag(flag.clone()), problems);
+        }
+        for set in &self.sets {
+            match set.split_once('=') {
+                Some((key, value)) => {
+                    values.set_text(
+                        key.trim(),
+                        value.trim(),
+                        Origin::Flag(format!("--set {}", key.trim())),
+                        problems,
+                    );
+                }
+                None => problems.0.push(format!("--set {set}: expected KEY=VALUE")),
+            }
+        }
+    }
 }
 
 /// The effective configuration, with a field for each section, each repeated table and each key without a section.
@@ -186,22 +178,7 @@ impl Config {
             &mut problems,
         );
 
-        for KeyFlag { flag, key, value } in &sources.flags {
-            values.set_text(key, value, Origin::Flag(flag.clone()), &mut problems);
-        }
-        for set in &sources.sets {
-            match set.split_once('=') {
-                Some((key, value)) => {
-                    values.set_text(
-                        key.trim(),
-                        value.trim(),
-                        Origin::Flag(format!("--set {}", key.trim())),
-                        &mut problems,
-                    );
-                }
-                None => problems.0.push(format!("--set {set}: expected KEY=VALUE")),
-            }
-        }
+        sources.read_flags(&mut values, &mut problems);
 
         let config = Self {
             file: file.map(Path::to_owned),
@@ -334,42 +311,6 @@ impl Config {
     pub(crate) fn listen_address(&self) -> anyhow::Result<SocketAddr> {
         let address = self.listen.to_socket_addrs()?.next();
         address.context("`listen` does not resolve to an address")
-    }
-}
-
-impl Origin {
-    /// Returns `true` if anything but Esker's default sets the value.
-    pub(crate) fn is_chosen(&self) -> bool {
-        *self != Self::Default
-    }
-}
-
-impl Origins {
-    fn of(values: &Values) -> Self {
-        let of = |name| values.setting(name).origin.clone();
-        Self {
-            store: of("store"),
-            listen: of("listen"),
-            relay_url: of("relay.url"),
-            proxy_trusted: of("proxy.trusted"),
-            proxy_header: of("proxy.header"),
-            search_folder: of("search.folder"),
-            backup_folder: of("backup.folder"),
-            media_folder: of("media.folder"),
-            sqlite_wal_bytes: of("sqlite.wal_bytes"),
-            log_level: of("log.level"),
-        }
-    }
-}
-
-impl fmt::Display for Origin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Default => f.write_str("default"),
-            Self::Foreign(relay) => write!(f, "the default of {relay}"),
-            Self::File(path, line) => write!(f, "{}:{line}", path.display()),
-            Self::Variable(name) | Self::Flag(name) => f.write_str(name),
-        }
     }
 }
 

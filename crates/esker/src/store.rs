@@ -4,9 +4,10 @@
 //! whether the store may be changed or created. It adds no tables that its purpose does not need,
 //! because the database may be an app's ([`jobs_only`]).
 //!
-//! [`open_at`] first rules out a job database, then opens the engine, and then adds the optional
+//! [`open_at`] first rules out a job database, then opens the engine (`engines.rs`), and then adds the optional
 //! indexes and the search index. `paths.rs` finds a store's files and folders.
 
+mod engines;
 pub(crate) mod jobs_only;
 mod memory;
 pub(crate) mod options;
@@ -14,21 +15,18 @@ mod owner;
 mod paths;
 mod uploads;
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-pub(crate) use crate::backup::uploads::{FileCounts, Transfer, media_folder};
-use anyhow::Context as _;
 use esker_coord::{Location, Store, sqlite::SCHEMA as COORDINATION};
-use esker_db_sqlite::{Database, Error, Schema, Snapshot};
+use esker_db_sqlite::{Database, Error, Schema};
 use esker_events::internal;
 use esker_events_api::EventStore;
-use esker_events_memory::MemoryStore;
 use esker_events_sqlite::{SCHEMA as EVENTS, SqliteStore};
-use esker_jobs::store::{self as shared, cannot_open_postgres};
 pub(crate) use esker_jobs::store::{Access, is_unavailable};
 
 use self::jobs_only::JobDatabase;
 pub(crate) use self::{
+    engines::{open_engine, open_whole},
     owner::{folder_of, give_media, note as note_owner, restore_owners, unreadable_media, user_of},
     paths::{
         backup_folder, configured, ensure_not_lost, file, is_backup, is_same, missing_hint,
@@ -36,7 +34,10 @@ pub(crate) use self::{
     },
     uploads::fill_media,
 };
-pub(crate) use crate::service::when_available;
+pub(crate) use crate::{
+    backup::uploads::{FileCounts, Transfer, media_folder},
+    service::when_available,
+};
 use crate::{config::Config, exit::Usage, service, system};
 
 /// The purpose for which a command opens the store.
@@ -52,6 +53,12 @@ pub(crate) enum Purpose {
     Coordination,
 }
 
+impl Purpose {
+    fn needs_events(self) -> bool {
+        self != Self::Coordination
+    }
+}
+
 /// An open store, with the components that its purpose needs.
 #[derive(Default)]
 pub(crate) struct OpenStore {
@@ -63,7 +70,7 @@ pub(crate) struct OpenStore {
     sqlite: Option<SqliteStore>,
     /// True if a bulk load may let the write-ahead log grow, because the user has not chosen the log's size.
     may_lengthen_log: bool,
-    /// If so, `events` is an empty store in memory.
+    /// True if the database has no tables for events. `events` is then an empty store in memory.
     pub(crate) is_job_database: bool,
     /// The folder for the search index of a backup.
     temporary_index: Option<tempfile::TempDir>,
@@ -123,26 +130,28 @@ pub(crate) async fn open_at(
     purpose: Purpose,
     access: Access,
 ) -> anyhow::Result<OpenStore> {
-    if purpose != Purpose::Coordination {
+    if purpose.needs_events() {
         system::avoid_huge_pages();
     }
     if let Location::Sqlite { path, .. } = location
-        && purpose != Purpose::Coordination
+        && purpose.needs_events()
         && access.creates()
     {
         ensure_not_lost(path)?;
     }
+    // Tell the service manager why the start may take long.
     match location {
         Location::Sqlite { path, .. } => service::opening(path),
         _ => service::step("connecting to the database, or migrating it"),
     }
+    // Root may be running this command in another user's store.
     owner::note(location, search_folder(config, location));
 
     // A command that only reads, or only changes existing events, must not add the tables of events to a job
     // database. It gets an empty event store in memory instead.
     let only_reads = matches!(access, Access::Read | Access::Inspect);
     let adds_no_events = only_reads || (purpose, access) == (Purpose::Events, Access::Change);
-    if purpose != Purpose::Coordination
+    if purpose.needs_events()
         && adds_no_events
         && let Some(jobs) = JobDatabase::find(config, location).await?
     {
@@ -178,146 +187,6 @@ pub(crate) async fn open_at(
         // A relay opens the index at once. Another command opens it with its first search.
         let serves = purpose == Purpose::Serving;
         store.events = Some(internal::with_search(events, folder, budget, serves).await?);
-    }
-    Ok(store)
-}
-
-/// Opens the components that the purpose needs, without preparing optional indexes or the search index.
-pub(crate) async fn open_engine(
-    config: &Config,
-    location: &Location,
-    purpose: Purpose,
-    access: Access,
-) -> anyhow::Result<OpenStore> {
-    let creates = access.creates();
-    match location {
-        Location::Memory if purpose == Purpose::Coordination || !creates => {
-            Err(Usage(NOT_IN_MEMORY.into()).into())
-        }
-        Location::Memory => Ok(OpenStore {
-            events: Some(Arc::new(MemoryStore::open(options::events(config, purpose)))),
-            ..OpenStore::default()
-        }),
-        Location::Postgres(url) => open_postgres(config, url, purpose, creates)
-            .await
-            .with_context(|| cannot_open_postgres(url)),
-        Location::Sqlite { path, options } => {
-            let exists = path.exists();
-            if !creates {
-                shared::ensure_exists(path, missing_hint(config))?;
-            }
-
-            let store = open_file(config, path, options, purpose, access)?;
-            if let Some(database) = store.database.as_ref().filter(|_| purpose == Purpose::Serving) {
-                check_streams_and_secrets(database).await?;
-            }
-
-            // A relay can read the file into the operating system's cache in the background.
-            let preloaded = config.sqlite.preload_mib << 20;
-            if exists && purpose == Purpose::Serving && preloaded > 0 {
-                system::preload(path, preloaded)?;
-            }
-            Ok(store)
-        }
-    }
-}
-
-/// Fails if the tables of streams or secrets are damaged. A relay finds its settings and its key there by name, and would
-/// otherwise start without them.
-async fn check_streams_and_secrets(database: &Database) -> Result<(), Error> {
-    let check = |snapshot: &mut Snapshot<'_>| {
-        Ok::<_, Error>(
-            [
-                snapshot.check_table("esker_streams")?,
-                snapshot.check_table("esker_secrets")?,
-            ]
-            .concat(),
-        )
-    };
-    if database.read(Duration::MAX, check).await?.is_empty() {
-        return Ok(());
-    }
-    Err(Error::Damaged(database.path().to_owned()))
-}
-
-/// Opens the components of a database that the purpose needs, on one handle.
-async fn open_postgres(
-    config: &Config,
-    url: &str,
-    purpose: Purpose,
-    creates: bool,
-) -> anyhow::Result<OpenStore> {
-    let options = options::events_on_postgres(config, purpose);
-    let (events, coordination) = match purpose {
-        Purpose::Coordination if creates => (None, Some(esker_coord::open(url).await?)),
-        Purpose::Coordination => (None, Some(esker_coord::open_existing(url).await?)),
-        Purpose::Events => (Some(internal::open_postgres(url, options, creates).await?), None),
-        Purpose::Serving | Purpose::Administration => {
-            let replicas = config.postgres.read_urls.iter().map(String::as_str);
-            let replicas: Vec<_> = replicas.filter(|_| purpose == Purpose::Serving).collect();
-            let (events, coordination) =
-                internal::open_postgres_with_coordination(url, &replicas, options, creates).await?;
-            (Some(events), Some(coordination))
-        }
-    };
-
-    Ok(OpenStore {
-        events,
-        coordination,
-        ..OpenStore::default()
-    })
-}
-
-/// Opens a SQLite file as it is, without checking or upgrading the versions of its tables, as a backup needs.
-pub(crate) fn open_whole(config: &Config, location: Location) -> anyhow::Result<Database> {
-    let Location::Sqlite {
-        path,
-        options: url_options,
-    } = location
-    else {
-        return Err(Usage("`backup` only supports SQLite; use `pg_dump` for PostgreSQL".into()).into());
-    };
-    shared::ensure_exists(&path, missing_hint(config))?;
-    shared::open_whole(&path, &url_options, options::database(config, Purpose::Events))
-}
-
-/// Opens a SQLite file once, and puts the components that the purpose needs on that handle. The
-/// file gets no tables for other components. `url_options` override the configuration.
-fn open_file(
-    config: &Config,
-    path: &Path,
-    url_options: &str,
-    purpose: Purpose,
-    access: Access,
-) -> anyhow::Result<OpenStore> {
-    let schemas: &[Schema] = match purpose {
-        Purpose::Events => &[EVENTS],
-        Purpose::Serving | Purpose::Administration => &[COORDINATION, EVENTS],
-        Purpose::Coordination => &[COORDINATION],
-    };
-
-    let options = options::database(config, purpose);
-    let (database, read_budget) = shared::open_file(path, url_options, options, schemas, access)?;
-    let mut store = OpenStore {
-        database: Some(database.clone()),
-        may_lengthen_log: !config.origins.sqlite_wal_bytes.is_chosen()
-            && !url_options
-                .split('&')
-                .any(|option| option.starts_with("wal_limit_bytes=")),
-        ..OpenStore::default()
-    };
-
-    if purpose != Purpose::Coordination {
-        let mut events = options::events(config, purpose);
-        events.query_budget = read_budget.unwrap_or(events.query_budget);
-        let sqlite = SqliteStore::on(database.clone(), events, &options::rows(config, purpose))
-            .with_context(|| shared::cannot_open(path))?;
-        store.events = Some(Arc::new(sqlite.clone()));
-        store.sqlite = Some(sqlite);
-    }
-    if purpose != Purpose::Events {
-        let test_clock = None;
-        store.coordination = Some(shared::on_file(database, test_clock, read_budget));
     }
     Ok(store)
 }

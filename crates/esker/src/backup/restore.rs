@@ -4,7 +4,7 @@
 //! and *carries over* the decisions, such as bans and deletions, that were recorded since the
 //! backup: it repeats them in the copy. Only then does the copy replace the *previous* store.
 //!
-//! A merge (`commands/restore/merge.rs`) only opens its sources through this file.
+//! [`Restorer::replace`] has those steps. `sources.rs` opens the stores that a restore or a merge reads from.
 //!
 //! # Invariants
 //!
@@ -12,6 +12,8 @@
 //! - Nothing is replaced while another process has the store open, or in a dry run.
 //! - A previous store that cannot be read does not prevent the restore. The report gives the
 //!   reason.
+
+mod sources;
 
 use std::{
     path::{Path, PathBuf},
@@ -27,10 +29,10 @@ use esker_db_sqlite::{Database, Error, Options, Schema, other_processes};
 use esker_events_api::{Check, CheckReport, EventStore, Part};
 use esker_events_sqlite::{SCHEMA as EVENTS, SqliteStore};
 use esker_relay::internal::{
-    AccessRule, Carried, CopySource, Relay, SETTINGS_STREAM, Setup, carry_over, copy_store, finish_restore,
-    rotate_sessions,
+    AccessRule, Carried, Relay, SETTINGS_STREAM, Setup, carry_over, finish_restore, rotate_sessions,
 };
 
+pub(crate) use self::sources::SourceStore;
 use crate::backup::{
     BackupError, Result,
     staging::StagedCopy,
@@ -60,14 +62,6 @@ pub(crate) struct RestoreMode {
     pub(crate) is_dry_run: bool,
 }
 
-/// An open store that a restore or a merge reads from, such as a backup or the previous store. A dry run also writes
-/// to one, which is then a temporary copy.
-pub(crate) struct SourceStore {
-    pub(crate) relay: Relay,
-    /// Keeps the temporary copy, if the store is one. A file of an older version is upgraded in such a copy.
-    _copy: Option<StagedCopy>,
-}
-
 /// The outcome of a restore, for the operator.
 #[derive(Default)]
 pub(crate) struct RestoreReport {
@@ -84,12 +78,6 @@ pub(crate) struct RestoreReport {
     pub(crate) problems: Vec<String>,
     /// The limits on readers and writers that the backup records, and that the restored relay may lack (RELAY-164).
     pub(crate) missing_access: Vec<AccessRule>,
-}
-
-impl From<Relay> for SourceStore {
-    fn from(relay: Relay) -> Self {
-        Self { relay, _copy: None }
-    }
 }
 
 impl RestoreReport {
@@ -132,8 +120,10 @@ impl Restorer {
             self.ensure_no_other_process()?;
         }
 
+        // This error tells the operator that the store is as it was.
         let unchanged = |error| BackupError::Unchanged(Box::new(error));
         let staged = self.stage(backup, backup_options).await.map_err(unchanged)?;
+        // The note beside a store records how far its counters have come. The copy's counters must jump past that.
         staged.inherit_note(&self.file)?;
         let mut report = self.prepare(&staged.file, backup).await.map_err(unchanged)?;
 
@@ -145,78 +135,31 @@ impl Restorer {
         Ok(report)
     }
 
-    /// Opens a backup of any version, and never changes it.
-    pub(crate) async fn open_source(&self, path: &Path, backup_options: &Options) -> Result<SourceStore> {
-        let error = match open_read_only(path, backup_options, &[COORDINATION, EVENTS]) {
-            Ok(database) => return Ok(self.open_relay(coordination(&database), database)?.into()),
-            Err(error) => error,
-        };
-
-        // A store with only events gets empty coordination in memory. Other missing or old tables need a copy to migrate.
-        match (error, open_read_only(path, backup_options, &[EVENTS])) {
-            (Error::NoTables(_), Ok(database)) => Ok(self
-                .open_relay(esker_coord::open("memory:").await?, database)?
-                .into()),
-            (Error::NoTables(_) | Error::OldTables { .. }, _) => {
-                self.copy_of_file(path, backup_options).await
-            }
-            (error, _) => Err(BackupError::Open(path.to_owned(), error)),
-        }
-    }
-
-    /// Opens a temporary copy of a SQLite store.
-    pub(crate) async fn copy_of_file(&self, path: &Path, backup_options: &Options) -> Result<SourceStore> {
-        self.open_copy(self.stage(path, backup_options).await?)
-    }
-
-    /// Opens a temporary copy of a store on another engine, which is only read.
-    pub(crate) async fn copy_of_relay(&self, relay: &Relay) -> Result<SourceStore> {
-        let target = self.open_copy(StagedCopy::empty(&self.file)?)?;
-
-        let Relay(events, coordination, _) = &target.relay;
-        let stores = (Arc::clone(events), coordination.clone());
-        let unused_hash = 0;
-        let with_apps = false;
-        // The source is treated as a backup, so the target records the copy's position and the
-        // source is not written.
-        let mut copy = copy_store(relay.clone(), stores, CopySource::Backup(unused_hash), with_apps).await?;
-        while !copy.copy_events().await? {}
-        copy.copy_state().await?;
-        Ok(target)
-    }
-
-    /// Opens a temporary copy for writing, which creates or upgrades its tables.
-    fn open_copy(&self, copy: StagedCopy) -> Result<SourceStore> {
-        let database = Database::open(&copy.file, self.database_options.clone(), &[COORDINATION, EVENTS])?;
-        Ok(SourceStore {
-            relay: self.open_relay(coordination(&database), database)?,
-            _copy: Some(copy),
-        })
-    }
-
     /// Copies a backup to the store's disk. Fails if the backup has no tables of a store.
     async fn stage(&self, backup: &Path, backup_options: &Options) -> Result<StagedCopy> {
         let copy = StagedCopy::copy(backup, &self.file, backup_options.clone()).await?;
-        let is_store = self.has_tables(&copy.file, EVENTS) || self.has_tables(&copy.file, COORDINATION);
+        let is_store =
+            self.may_have_tables(&copy.file, EVENTS) || self.may_have_tables(&copy.file, COORDINATION);
         is_store.then_some(copy).ok_or(BackupError::Empty)
     }
 
     /// Makes the copy of a backup ready to become the store.
     async fn prepare(&self, copy: &Path, backup: &Path) -> Result<RestoreReport> {
-        if !self.has_tables(copy, EVENTS) {
+        if !self.may_have_tables(copy, EVENTS) {
             return self.prepare_job_database(copy).await;
         }
 
         let database = Database::open(copy, self.database_options.clone(), &[COORDINATION, EVENTS])?;
-        let restored = self.open_relay(coordination(&database), database)?;
+        let restored = self.relay_in(database)?;
         let report = self.prepare_relay(&restored, backup).await;
         restored.close().await;
         report
     }
 
-    /// Prepares a copy that has no events, and so carries nothing over.
+    /// Prepares a copy that has no events, and so carries nothing over. Like any restore, it ends the operators'
+    /// sessions.
     async fn prepare_job_database(&self, copy: &Path) -> Result<RestoreReport> {
-        let store = coordination(&Database::open(
+        let store = coordination_in(&Database::open(
             copy,
             self.database_options.clone(),
             &[COORDINATION],
@@ -235,7 +178,8 @@ impl Restorer {
             report.problems.push(problem.into());
         } else {
             // The restore undoes no decision if there is no previous store, or if no operator has changed its settings.
-            report.has_only_jobs = !self.file.exists() || matches!(self.has_settings().await, Ok(false));
+            report.has_only_jobs =
+                !self.file.exists() || matches!(self.previous_has_settings().await, Ok(false));
         }
         Ok(report)
     }
@@ -270,8 +214,8 @@ impl Restorer {
     }
 
     /// Returns `true` if an operator has changed a relay's settings in the previous store.
-    async fn has_settings(&self) -> Result<bool> {
-        let store = coordination(&open_read_only(
+    async fn previous_has_settings(&self) -> Result<bool> {
+        let store = coordination_in(&open_read_only(
             &self.file,
             &self.database_options,
             &[COORDINATION],
@@ -281,16 +225,21 @@ impl Restorer {
         Ok(!first?.is_empty())
     }
 
-    /// Returns `false` only if the file is known to lack the tables of `schema`. Other errors surface when it is
-    /// opened.
-    fn has_tables(&self, path: &Path, schema: Schema) -> bool {
+    /// Ignores other errors than missing tables. They surface when the file is opened.
+    fn may_have_tables(&self, path: &Path, schema: Schema) -> bool {
         !matches!(
             open_read_only(path, &self.database_options, &[schema]),
             Err(Error::NoTables(_))
         )
     }
 
-    fn open_relay(&self, coordination: Store, database: Database) -> Result<Relay> {
+    /// Opens both components of a file.
+    fn relay_in(&self, database: Database) -> Result<Relay> {
+        self.relay_of(coordination_in(&database), database)
+    }
+
+    /// Combines a coordination store with the events in `database`.
+    fn relay_of(&self, coordination: Store, database: Database) -> Result<Relay> {
         let events = SqliteStore::on(database, self.event_options.clone(), &self.sqlite_settings)?;
         Ok(Relay(Arc::new(events), coordination, self.setup.clone()))
     }
@@ -307,7 +256,7 @@ fn open_read_only(path: &Path, options: &Options, schemas: &[Schema]) -> Result<
 }
 
 /// The coordination store in a database, with no time limit for its reads.
-fn coordination(database: &Database) -> Store {
+fn coordination_in(database: &Database) -> Store {
     Store::new(SqliteEngine::on(database.clone(), Clock::system(), Duration::MAX))
 }
 

@@ -84,7 +84,7 @@ struct BackupService {
     newest_lacks_files: AtomicBool,
     /// The backup of another store that the health report names.
     foreign: Mutex<Option<ForeignBackup>>,
-    /// 0 if there is none.
+    /// The number of a damaged backup after which the store was repaired, or 0. The health report ignores its damage.
     repaired_after_backup: AtomicU64,
 }
 
@@ -92,6 +92,7 @@ struct BackupService {
 struct BackupFile {
     number: u64,
     store_id: String,
+    /// False for a foreign backup.
     is_own: bool,
     /// The part of the name after the id, such as [`INTACT_SUFFIX`].
     suffix: String,
@@ -179,8 +180,8 @@ impl BackupService {
         database: Database,
     ) -> Result<(), esker_relay::ServiceError> {
         loop {
-            let done = self.back_up_if_due(&database).await;
-            let last_failure = done.as_ref().err().map(|error| with_sources(error));
+            let pause = self.back_up_if_due(&database).await;
+            let last_failure = pause.as_ref().err().map(|error| with_sources(error));
             if let Some(error) = &last_failure {
                 tracing::error!(error, "no backup was made");
             }
@@ -190,12 +191,12 @@ impl BackupService {
             let foreign = ForeignBackup::choose(backups, &**node.store()).await;
             *self.foreign.lock() = foreign;
 
-            let retry = match &done {
+            let retry = match &pause {
                 // These fail before anything is copied, so another attempt costs little.
                 Err(BackupError::Folder(..) | BackupError::LowDiskSpace { .. }) => POLL_INTERVAL,
                 _ => RETRY_INTERVAL,
             };
-            sleep(done.unwrap_or(self.schedule.interval.min(retry))).await;
+            sleep(pause.unwrap_or(self.schedule.interval.min(retry))).await;
         }
     }
 
@@ -205,7 +206,7 @@ impl BackupService {
         let id = store_id(database).await?;
         let id = self.id.get_or_init(|| format!("{id:08x}"));
 
-        let newest = self.remove_old().map_err(failed)?;
+        let newest = self.prune_and_find_newest().map_err(failed)?;
         // A backup that is dated in the future has no age. The clock was wrong then, so a new backup is due.
         let age = newest
             .as_ref()
@@ -222,45 +223,61 @@ impl BackupService {
             return Err(BackupError::LowDiskSpace { size, free });
         }
 
-        let number = self
-            .finished_backups()?
-            .first()
-            .map_or(1, |newest| newest.number + 1);
-        let timestamp = time(Clock::system().now());
-        let date = format!("{timestamp:.10}");
-        let path_with_suffix = |suffix: &str| {
-            self.schedule
-                .folder
-                .join(format!("{}{number:06}-{date}-{id}{suffix}", self.prefix))
-        };
+        self.back_up(database, id, newest.as_ref()).await?;
+        self.prune_and_find_newest().map_err(failed)?;
+        Ok(self.schedule.interval.min(POLL_INTERVAL))
+    }
+
+    /// Copies the store, verifies the copy, adds the uploaded files, and only then gives it its final name.
+    async fn back_up(&self, database: &Database, id: &str, previous: Option<&BackupFile>) -> Result<()> {
+        let stem = self.next_stem(id)?;
+        let path_with_suffix = |suffix: &str| self.schedule.folder.join(format!("{stem}{suffix}"));
+        let unverified = path_with_suffix(UNVERIFIED_SUFFIX);
 
         // The copy continues while its callback returns `true`. Dropping this future drops `running`, which stops the
         // copy.
         let running = Arc::new(());
         let is_running = Arc::downgrade(&running);
         database
-            .back_up(&path_with_suffix(UNVERIFIED_SUFFIX), move |_| {
-                is_running.strong_count() > 0
-            })
+            .back_up(&unverified, move |_| is_running.strong_count() > 0)
             .await?;
-        let is_intact = is_intact(&path_with_suffix(UNVERIFIED_SUFFIX)).await?;
+        let is_intact = is_intact(&unverified).await?;
         let file = path_with_suffix(if is_intact { INTACT_SUFFIX } else { DAMAGED_SUFFIX });
 
-        // The last backup is a further source of uploaded files. If the backups are on another disk than the store,
+        self.add_uploads(&unverified, previous).await?;
+        let uploads = media_folder(&unverified);
+        if uploads.exists() {
+            remove_if_present(&media_folder(&file))?;
+            fs::rename(uploads, media_folder(&file))?;
+        }
+        fs::rename(unverified, &file)?;
+        flush_name(&file)?;
+        tracing::info!(file = %file.display(), "made a backup");
+        Ok(())
+    }
+
+    /// The name of the next backup, without its suffix.
+    fn next_stem(&self, id: &str) -> io::Result<String> {
+        let number = self
+            .finished_backups()?
+            .first()
+            .map_or(1, |newest| newest.number + 1);
+        let timestamp = time(Clock::system().now());
+        let date = format!("{timestamp:.10}");
+        Ok(format!("{}{number:06}-{date}-{id}", self.prefix))
+    }
+
+    /// Puts the uploaded files that a backup lists into a folder beside it, and records whether any are missing.
+    async fn add_uploads(&self, backup: &Path, previous: Option<&BackupFile>) -> Result<()> {
+        // The previous backup is a further source of uploaded files. If the backups are on another disk than the store,
         // its files can be hard-linked, and need no further space.
-        let earlier = newest
-            .filter(|_| self.schedule.media_folder.is_some())
-            .map(|newest| media_folder(&newest.path));
-        let sources: Vec<_> = self
-            .schedule
-            .media_folder
-            .iter()
-            .cloned()
-            .chain(earlier)
-            .collect();
-        let unverified = media_folder(&path_with_suffix(UNVERIFIED_SUFFIX));
-        let FileCounts { missing, .. } =
-            add_media(&path_with_suffix(UNVERIFIED_SUFFIX), &sources, &unverified).await?;
+        let mut sources = Vec::new();
+        if let Some(folder) = &self.schedule.media_folder {
+            sources.push(folder.clone());
+            sources.extend(previous.map(|previous| media_folder(&previous.path)));
+        }
+
+        let FileCounts { missing, .. } = add_media(backup, &sources, &media_folder(backup)).await?;
         self.newest_lacks_files.store(missing > 0, Relaxed);
         if missing > 0 {
             tracing::warn!(
@@ -268,23 +285,12 @@ impl BackupService {
                 "the backup lacks some uploaded files; unless they were deleted just now, run `esker check`"
             );
         }
-
-        // The backup gets its name last, so a finished backup always has its files.
-        if unverified.exists() {
-            remove_if_present(&media_folder(&file))?;
-            fs::rename(unverified, media_folder(&file))?;
-        }
-        fs::rename(path_with_suffix(UNVERIFIED_SUFFIX), &file)?;
-        flush_name(&file)?;
-        tracing::info!(file = %file.display(), "made a backup");
-
-        self.remove_old().map_err(failed)?;
-        Ok(self.schedule.interval.min(POLL_INTERVAL))
+        Ok(())
     }
 
     /// Removes unfinished backups, intact ones beyond the number to keep, and damaged ones other than the newest.
     /// Returns this store's newest backup.
-    fn remove_old(&self) -> io::Result<Option<BackupFile>> {
+    fn prune_and_find_newest(&self) -> io::Result<Option<BackupFile>> {
         for file in self.backup_files()? {
             if file.suffix.starts_with(UNVERIFIED_SUFFIX) {
                 remove_if_present(&file.path)?;
@@ -295,8 +301,10 @@ impl BackupService {
         let mut intact = 0;
         backups.retain(|backup| backup.is_own);
         for (index, backup) in backups.iter().enumerate() {
-            intact += usize::from(backup.suffix != DAMAGED_SUFFIX);
-            if intact > self.schedule.keep || backup.suffix == DAMAGED_SUFFIX && index > 0 {
+            let is_damaged = backup.suffix == DAMAGED_SUFFIX;
+            let is_newest = index == 0;
+            intact += usize::from(!is_damaged);
+            if intact > self.schedule.keep || is_damaged && !is_newest {
                 remove_if_present(&media_folder(&backup.path))?;
                 remove_if_present(&backup.path)?;
             }

@@ -3,26 +3,20 @@
 //! Both commands take the same targets, and store one [`Change`] for each. A change without a value
 //! removes the operators' decision, so that the configuration applies again.
 
-use anyhow::bail;
-use esker_relay::internal::{Change, Effect, ListedRoom, Subject, Value, author, event, events_and_files};
+mod lift;
+mod list;
+
+use esker_relay::internal::{Change, Subject, Value, author, event, events_and_files};
 use serde_json::json;
 
+use self::{lift::lift, list::list};
 use crate::{
-    administration::{self, Settings, entry_of, shown, with_files},
+    administration::{self, Settings, entry_of, with_files},
     context::Context,
     exit::{Exit, Usage},
-    output::{self, printable},
+    output,
     store::Access,
 };
-
-/// In the order in which they are listed.
-const TARGET_SUBJECTS: [Subject; 5] = [
-    Subject::Author,
-    Subject::Event,
-    Subject::Kind,
-    Subject::Address,
-    Subject::Word,
-];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Verdict {
@@ -58,7 +52,7 @@ Examples:
   esker ban --lift npub1…")]
 pub(crate) struct Ban {
     #[command(flatten)]
-    decision: Decision,
+    decision: DecisionArgs,
 }
 
 /// Arguments of `allow`.
@@ -75,7 +69,7 @@ Examples:
   esker allow --lift npub1…")]
 pub(crate) struct Allow {
     #[command(flatten)]
-    decision: Decision,
+    decision: DecisionArgs,
     /// Who may write
     #[arg(long, value_name = "WHO", conflicts_with = "lift")]
     writers: Option<Who>,
@@ -99,7 +93,7 @@ enum Who {
 
 // The arguments that `ban` and `allow` share.
 #[derive(Debug, clap::Args)]
-struct Decision {
+struct DecisionArgs {
     /// Authors (npub1… or hexadecimal), events (note1…), the hashes of files, or IP addresses and networks
     #[arg(value_name = "TARGET")]
     targets: Vec<String>,
@@ -149,7 +143,7 @@ pub(crate) async fn allow(context: Context, args: Allow) -> anyhow::Result<Exit>
         .await
 }
 
-impl Decision {
+impl DecisionArgs {
     /// Makes a change for each target, and then `access_changes`, which come from `--writers` and
     /// `--readers`. With neither, it lists the earlier decisions.
     async fn run(
@@ -159,11 +153,7 @@ impl Decision {
         access_changes: Vec<Change>,
         membership_secs: Option<i64>,
     ) -> anyhow::Result<Exit> {
-        let only_lists = self.targets.is_empty()
-            && self.event.is_empty()
-            && self.kind.is_empty()
-            && self.word.is_empty()
-            && access_changes.is_empty();
+        let only_lists = !self.names_anything() && access_changes.is_empty();
         if only_lists && (self.lift || self.dry_run || self.reason.is_some()) {
             return Err(Usage("name an author, an event, an address, a --kind or a --word".into()).into());
         }
@@ -191,8 +181,10 @@ impl Decision {
                 }
             }
 
-            for change in changes.into_iter().filter(|_| !self.dry_run) {
-                apply(settings, change, verdict, membership_secs).await?;
+            if !self.dry_run {
+                for change in changes {
+                    apply(settings, change, verdict, membership_secs).await?;
+                }
             }
 
             let allowed_kinds = self.kind.iter().filter(|_| verdict.is_allow());
@@ -204,7 +196,11 @@ impl Decision {
         administration::run(context, access, work).await
     }
 
-    /// Fails if a target is malformed.
+    fn names_anything(&self) -> bool {
+        !(self.targets.is_empty() && self.event.is_empty() && self.kind.is_empty() && self.word.is_empty())
+    }
+
+    /// One change for each target, event, kind and word. Fails if one of them is malformed.
     async fn changes(&self, settings: &Settings, verdict: Verdict) -> anyhow::Result<Vec<Change>> {
         let decide = if verdict.is_allow() {
             Value::Allowed
@@ -230,7 +226,7 @@ impl Decision {
     }
 }
 
-/// Makes one change, and reports it.
+/// Makes one change, and reports it. Allowing an author makes a member, for `membership_secs` or without an end.
 async fn apply(
     settings: &Settings,
     change: Change,
@@ -292,115 +288,4 @@ fn print_preview(change: &Change, hidden_events: u64, files: u64, json: bool) ->
         Some(Value::Text(text)) => output::line(format_args!("would set {entry} to `{text}`")),
         None => output::line(format_args!("would leave {entry} to the configuration")),
     }
-}
-
-/// `--lift`: removes the operators' decision with this verdict from each entry.
-async fn lift(settings: &Settings, changes: Vec<Change>, verdict: Verdict) -> anyhow::Result<()> {
-    let mut rooms = settings.relay.hosted_rooms().await?;
-    for change in changes {
-        let entry = shown(change.subject, &change.entry);
-        let history_newest_first = settings.relay.changes_of(change.subject, &change.entry);
-        let number = match (
-            settings.relay.lift(change, verdict.is_allow()).await?,
-            history_newest_first.first(),
-        ) {
-            (Some(number), _) => number,
-            // An earlier command has lifted the ban, but was interrupted before the hidden events
-            // were back. Reporting that change waits for the rest of its work.
-            (None, Some(lifted))
-                if matches!(lifted.effect, Some(Effect::Restore(_))) && lifted.events.is_none() =>
-            {
-                lifted.number
-            }
-            _ => bail!("no operator has {} {entry}", verdict.past_tense()),
-        };
-        settings.report(number).await?;
-        let rooms_before = std::mem::replace(&mut rooms, settings.relay.hosted_rooms().await?);
-        note_departures(&entry, number, &rooms_before, &rooms);
-
-        // The entry may have been allowed before it was banned. Lifting the ban does not bring that
-        // back.
-        let last_non_ban = history_newest_first
-            .iter()
-            .find(|made| !matches!(made.change.value, Some(Value::Denied(_))));
-        if verdict == Verdict::Ban && last_non_ban.is_some_and(|made| made.change.value.is_some()) {
-            eprintln!(
-                "note: {entry} was allowed before the ban, and is not now; `esker allow` allows it again"
-            );
-        }
-    }
-    Ok(())
-}
-
-/// Names the rooms that a change has taken from a key (RELAY-232).
-fn note_departures(entry: &str, number: i64, before: &[ListedRoom], after: &[ListedRoom]) {
-    for (before, after) in before.iter().zip(after) {
-        if before.id == after.id && after.members < before.members {
-            let rest = if after.admins.is_empty() {
-                ", which has no admin now"
-            } else {
-                ""
-            };
-            eprintln!(
-                "note: {entry} has left the room {}{rest}; `esker undo {number}` gives it back, but `esker allow` does not",
-                output::printable(&after.id)
-            );
-        }
-    }
-}
-
-/// Lists the entries on which operators have given this verdict.
-async fn list(settings: &Settings, verdict: Verdict) -> anyhow::Result<()> {
-    let mut found = Vec::new();
-    for subject in TARGET_SUBJECTS {
-        let entries = settings.relay.entries(subject).into_iter();
-        let listed = entries.filter(|(_, value)| matches!(value, Value::Allowed(_)) == verdict.is_allow());
-        found.extend(listed.map(|(entry, value)| (subject, entry, value)));
-    }
-
-    // `allow` also lists the decisions of `--writers` and `--readers`.
-    let access_rules = settings.relay.entries(Subject::Relay).into_iter();
-    let access_rules = access_rules
-        .filter(|(entry, _)| verdict.is_allow() && ["writers", "readers"].contains(&entry.as_str()));
-    found.extend(access_rules.map(|(entry, value)| (Subject::Relay, entry, value)));
-
-    let membership_end = |subject: Subject, entry: &str| {
-        settings
-            .relay
-            .member_until(&author(entry).ok().filter(|_| subject == Subject::Author)?)
-    };
-
-    if settings.json {
-        let objects = found.iter().map(|(subject, entry, value)| {
-            let mut object = json!({ "subject": subject, "entry": entry, "reason": value.text() });
-            if let Some(until) = membership_end(*subject, entry) {
-                object["until"] = until.into();
-            }
-            object
-        });
-        return administration::print_array(objects);
-    }
-
-    if found.is_empty() {
-        eprintln!(
-            "no operator has {} anything; `esker config` shows the lists of the configuration",
-            verdict.past_tense()
-        );
-    }
-    for (subject, entry, value) in found {
-        let until =
-            membership_end(subject, &entry).map_or_default(|at| format!("until {}", crate::table::time(at)));
-        // This change is not made. It only names the entry, to find out whether that is a file.
-        let change = Change::new(subject, entry, None);
-        let files = settings.files_named(&change).await?;
-        output::line(
-            format!(
-                "{}\t{}\t{until}",
-                entry_of(&change, files),
-                printable(value.text())
-            )
-            .trim_end(),
-        )?;
-    }
-    Ok(())
 }

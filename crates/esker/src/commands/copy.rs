@@ -2,8 +2,11 @@
 //!
 //! [`StoreCopy`] does the copying. It reads events from the source's change log, and saves its
 //! position there, so that the next copy resumes. The rest of the state, such as settings and jobs,
-//! is compared and copied as a whole, after the events. This file opens both stores, drives the
-//! copy, and reports what was left out.
+//! is compared and copied as a whole, after the events. This file opens both stores and drives the
+//! copy.
+
+mod media;
+mod report;
 
 use std::{
     fs::File,
@@ -12,24 +15,24 @@ use std::{
     time::Duration,
 };
 
-use crate::backup::uploads::fill_media_folder;
 use anyhow::Context as _;
 use esker_coord::Location;
-use esker_relay::internal::{CopySource, StoreCopy, copy_store, events_and_files, is_same_store};
-use serde_json::json;
+use esker_relay::internal::{CopySource, StoreCopy, copy_store, is_same_store};
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep_until};
 
+use self::{
+    media::copy_media,
+    report::{print_counts, report_omissions},
+};
 use crate::{
-    administration::{self, events},
+    administration,
     commands::serve::port::store_name,
     config::Config,
     context::Context,
     exit::{Exit, Usage},
-    location,
-    output::{self, printable},
-    progress,
-    store::{self, Access, OpenStore, Purpose, Transfer},
+    location, progress,
+    store::{self, Access, OpenStore, Purpose},
 };
 
 /// Arguments of `copy`.
@@ -69,8 +72,6 @@ const STATE_PAUSE_FACTOR: u32 = 10;
 /// changes of jobs, which do not wake it.
 const STATE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-const MAX_NAMES_SHOWN: usize = 3;
-
 const SAME_STORE: &str = "the source and destination are the same store, or one is a file copy of the other; choose a \
     different destination";
 
@@ -78,7 +79,7 @@ pub(crate) async fn run(context: Context, args: Copy) -> anyhow::Result<Exit> {
     let to = location::parse(&args.to)?;
     let from = store::configured(&context.config)?;
     // Compare the names before anything is opened, because opening a backup or a job database as the destination
-    // would change it. The function `copy` also compares epochs, but that cannot identify those two kinds of store.
+    // would change it. `copy_events_and_state` also compares epochs, but that cannot identify those two kinds of store.
     if store_name(&to).is_some_and(|name| Some(name) == store_name(&from)) {
         return Err(Usage(SAME_STORE.into()).into());
     }
@@ -103,7 +104,7 @@ pub(crate) async fn run(context: Context, args: Copy) -> anyhow::Result<Exit> {
         return Err(Usage(SAME_STORE.into()).into());
     }
 
-    let exit = match copy(&context, &args, source_kind, &source, &target).await {
+    let exit = match copy_events_and_state(&context, &args, source_kind, &source, &target).await {
         Ok(exit @ (Exit::Done | Exit::Partly)) => copy_media(&context.config, &to, &target, exit).await,
         other => other,
     };
@@ -140,13 +141,14 @@ fn source_id(content: impl io::Read) -> io::Result<u64> {
 }
 
 /// Copies the events and then the state, and prints the result. With `--follow`, it continues until Ctrl-C.
-async fn copy(
+async fn copy_events_and_state(
     context: &Context,
     args: &Copy,
     source_kind: CopySource,
     source: &OpenStore,
     target: &OpenStore,
 ) -> anyhow::Result<Exit> {
+    // A copy of a store's file has the epoch of its original.
     let end = source.events().log().end().await?;
     if target.events().log().end().await?.epoch() == end.epoch() {
         return Err(Usage(SAME_STORE.into()).into());
@@ -166,16 +168,10 @@ async fn copy(
         target.begin_bulk_load();
     }
 
-    let sweep_period = Duration::from_secs(context.config.limits.expiry_sweep_secs);
-    let mut next_sweep = Instant::now() + sweep_period;
-    let mut next_state_copy = Instant::now();
+    let mut timers = FollowTimers::new(&context.config);
     loop {
-        // Sweep the destination: no relay serves it yet, so nothing else erases the events that have expired, or whose
-        // authors have asked to vanish.
-        if args.follow && next_sweep <= Instant::now() {
-            let expired = target.events().delete_expired().await;
-            copy.deleted += expired.context("cannot sweep the destination store")?;
-            next_sweep = Instant::now() + sweep_period;
+        if args.follow {
+            copy.deleted += timers.sweep_if_due(target).await?;
         }
 
         let has_caught_up = copy.copy_events().await?;
@@ -194,22 +190,10 @@ async fn copy(
         }
 
         if has_caught_up {
-            let now = Instant::now();
-            let is_state_copy_due = next_state_copy <= now;
-            if is_state_copy_due {
-                copy.copy_state().await?;
-                next_state_copy = Instant::now() + STATE_PAUSE_FACTOR * now.elapsed();
-            }
-            // After a copy of the state, sleep until the next poll. If this round came too early for one, sleep only
-            // until it is due.
-            let wake_at = if is_state_copy_due {
-                next_state_copy.max(now + STATE_POLL_INTERVAL)
-            } else {
-                next_state_copy
-            };
+            timers.copy_state_if_due(&mut copy).await?;
             tokio::select! {
                 () = copy.changed() => {}
-                () = sleep_until(next_sweep.min(wake_at)) => {}
+                () = sleep_until(timers.next_due()) => {}
                 _ = interrupt.wait() => {}
             }
         }
@@ -222,99 +206,53 @@ async fn copy(
     report_omissions(&copy, target, args.with_apps).await
 }
 
-/// Prints what a finished copy has left out or keeps hidden, and chooses the exit code.
-async fn report_omissions(copy: &StoreCopy, target: &OpenStore, with_apps: bool) -> anyhow::Result<Exit> {
-    let hidden = crate::quarantine::count(&**target.events()).await?;
-    if hidden > 0 {
-        eprintln!("the destination's quarantine has {}", events(hidden));
-    }
-    for (kind, names) in copy.left_behind().await? {
-        eprintln!("{}; --all copies them too", left_behind_note(kind, &names));
-    }
-
-    let omissions = copy.omissions();
-    for omission in &omissions {
-        eprintln!("{}", printable(omission));
-    }
-    if with_apps && omissions.is_empty() {
-        eprintln!("the jobs, streams and schedules of apps were copied too");
-    }
-
-    Ok(if omissions.is_empty() {
-        Exit::Done
-    } else {
-        Exit::Partly
-    })
+/// The periodic work of `--follow`.
+struct FollowTimers {
+    sweep_period: Duration,
+    next_sweep: Instant,
+    /// The end of the pause after the last copy of the state.
+    state_pause_end: Instant,
+    /// The time at which the state is copied even if nothing wakes the command.
+    next_state_poll: Instant,
 }
 
-/// Copies the uploaded files from the default folder beside the source's SQLite file to that beside the destination's.
-///
-/// Files in a configured folder or bucket stay where they are. Returns `exit`, unless there is a problem.
-async fn copy_media(config: &Config, to: &Location, target: &OpenStore, exit: Exit) -> anyhow::Result<Exit> {
-    if config.media.folder.is_some() || config.media.s3_url.is_some() {
-        eprintln!(
-            "the uploaded files stay where they are; give the copy the same `[media]` settings, or copy the files too"
-        );
-        return Ok(exit);
-    }
-    let Some(folder) = config.media_folder() else {
-        return Ok(exit);
-    };
-
-    let problems = if let Location::Sqlite { path, .. } = to {
-        let new_folder = store::media_folder(path);
-        let (files, problems) = store::fill_media(target, folder, &new_folder, path, Transfer::Copy).await?;
-        if files.present > 0 {
-            eprintln!(
-                "{} has {}",
-                new_folder.display(),
-                events_and_files(0, files.present)
-            );
+impl FollowTimers {
+    fn new(config: &Config) -> Self {
+        let sweep_period = Duration::from_secs(config.limits.expiry_sweep_secs);
+        let now = Instant::now();
+        Self {
+            sweep_period,
+            next_sweep: now + sweep_period,
+            state_pause_end: now,
+            next_state_poll: now,
         }
-        problems
-    } else {
-        // PostgreSQL has no folder of its own, so the files stay. Without sources, this only checks
-        // that `folder` has the files that the destination lists.
-        let files = fill_media_folder(&**target.events(), &[], &folder, None, Transfer::Copy).await?;
-        if folder.is_dir() {
-            eprintln!(
-                "the uploaded files stay in {}; name it in `media.folder`, or copy its content to a bucket",
-                folder.display()
-            );
+    }
+
+    /// Erases the destination's events that have expired, or whose authors have asked to vanish, and returns their
+    /// number. No relay serves it yet, so nothing else would.
+    async fn sweep_if_due(&mut self, target: &OpenStore) -> anyhow::Result<u64> {
+        if Instant::now() < self.next_sweep {
+            return Ok(0);
         }
-        Vec::from_iter(files.problem())
-    };
-
-    for problem in &problems {
-        eprintln!("{problem}");
+        let expired = target.events().delete_expired().await;
+        self.next_sweep = Instant::now() + self.sweep_period;
+        expired.context("cannot sweep the destination store")
     }
-    Ok(if problems.is_empty() { exit } else { Exit::Partly })
-}
 
-fn left_behind_note(kind: &str, names: &[String]) -> String {
-    let shown: Vec<_> = names
-        .iter()
-        .take(MAX_NAMES_SHOWN)
-        .map(|name| format!("`{}`", printable(name)))
-        .collect();
-    let more = match names.len() - shown.len() {
-        0 => String::new(),
-        more => format!(" and {more} more"),
-    };
-    format!("the {kind}s of apps were not copied: {}{more}", shown.join(", "))
-}
-
-fn print_counts(context: &Context, copy: &StoreCopy) -> anyhow::Result<()> {
-    let refused = copy.refused;
-    let figures = json!({ "copied": copy.copied, "deleted": copy.deleted, "refused": refused });
-    let text = format!("copied {} events, deleted {}", copy.copied, copy.deleted);
-    output::result(context.json, figures, text)?;
-
-    if refused > 0 {
-        eprintln!(
-            "the destination store refused {refused} events because it has newer versions, deletion \
-             requests or requests to vanish for them"
-        );
+    /// Copies the state, or puts that off until the end of the pause.
+    async fn copy_state_if_due(&mut self, copy: &mut StoreCopy) -> anyhow::Result<()> {
+        let began = Instant::now();
+        if began < self.state_pause_end {
+            self.next_state_poll = self.state_pause_end;
+            return Ok(());
+        }
+        copy.copy_state().await?;
+        self.state_pause_end = Instant::now() + STATE_PAUSE_FACTOR * began.elapsed();
+        self.next_state_poll = self.state_pause_end.max(began + STATE_POLL_INTERVAL);
+        Ok(())
     }
-    Ok(())
+
+    fn next_due(&self) -> Instant {
+        self.next_sweep.min(self.next_state_poll)
+    }
 }

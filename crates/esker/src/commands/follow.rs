@@ -98,10 +98,10 @@ pub(crate) async fn run(context: Context, mut args: Follow) -> anyhow::Result<Ex
     let open = move || store::open(config, Purpose::Events, access);
     let opening = async {
         let store = store::when_available(open).await?;
-        // Wait until a relay has added the tables for events.
         if !store.is_job_database {
             return Ok(store);
         }
+        // Wait until a relay has added the tables for events.
         store.close().await;
         jobs_only::wait_for_relay(config).await?;
         // A job database has no events, so all that the store has now have arrived since the command began.
@@ -132,7 +132,7 @@ struct Follower<'s> {
     args: Follow,
 }
 
-/// The result of handling one event.
+/// The result of handling an event or a page.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Handled {
     Done,
@@ -146,7 +146,7 @@ impl Follower<'_> {
     }
 
     async fn run(&self, filters: &[Filter]) -> anyhow::Result<Exit> {
-        let start = self.start_position().await?;
+        let start = self.establish_start().await?;
         let mut tail = LogTail::new(Arc::clone(self.events), Some(start)).only(filters);
         // An idle command must also end when its reader has gone.
         let mut output_closed = pin!(output::closed());
@@ -172,19 +172,7 @@ impl Follower<'_> {
         let changes = match self.retrying(async || tail.read().await).await? {
             Tailed::Changes(changes) => changes,
             Tailed::Broken(gap) => {
-                // The log cannot continue from `page_start`. If a database dump was restored, the consumer's saved position
-                // is the one from that dump, and has another epoch than `page_start`. Resume from such a position. Without
-                // one, give up.
-                let saved = match &self.args.consumer {
-                    Some(consumer) => {
-                        self.retrying(async || self.log().position_of(consumer.clone()).await)
-                            .await?
-                    }
-                    None => None,
-                };
-                let Some(saved) = saved
-                    .filter(|saved| page_start.is_some_and(|page_start| page_start.epoch() != saved.epoch()))
-                else {
+                let Some(saved) = self.restored_position(page_start).await? else {
                     bail!(
                         "cannot resume: {gap}; start over with --restart, and add --from start to get every stored event"
                     );
@@ -213,10 +201,12 @@ impl Follower<'_> {
             }
 
             let is_stopping = self.context.interrupt.is_set();
-            if let Some((page_start, offset)) = page_start.zip(accepted.offset)
-                && (is_stopping || self.args.exec.is_some())
-            {
-                self.save_consumer_position(page_start.at(offset)).await?;
+            let saves_now = is_stopping || self.args.exec.is_some();
+            let position = page_start
+                .zip(accepted.offset)
+                .map(|(start, offset)| start.at(offset));
+            if saves_now && let Some(position) = position {
+                self.save_consumer_position(position).await?;
             }
             if is_stopping {
                 return Ok(Handled::Stopped);
@@ -227,6 +217,18 @@ impl Follower<'_> {
             self.save_consumer_position(next).await?;
         }
         Ok(Handled::Done)
+    }
+
+    /// The position from which to resume if the log cannot continue at `broken_at`. If a database dump was restored, the
+    /// consumer's saved position is the one from that dump, and has another epoch. No other position is usable.
+    async fn restored_position(&self, broken_at: Option<LogPosition>) -> anyhow::Result<Option<LogPosition>> {
+        let Some(consumer) = &self.args.consumer else {
+            return Ok(None);
+        };
+        let saved = self
+            .retrying(async || self.log().position_of(consumer.clone()).await)
+            .await?;
+        Ok(saved.filter(|saved| broken_at.is_some_and(|broken_at| broken_at.epoch() != saved.epoch())))
     }
 
     /// Repeats a call for as long as the database is unavailable, unless the user stops the command.
@@ -243,8 +245,9 @@ impl Follower<'_> {
         }
     }
 
-    /// The consumer's saved position, or else the one that `--from` chooses.
-    async fn start_position(&self) -> anyhow::Result<LogPosition> {
+    /// Returns the consumer's saved position, unless `--restart` discards it. Otherwise this saves and returns the one
+    /// that `--from` chooses.
+    async fn establish_start(&self) -> anyhow::Result<LogPosition> {
         if let Some(consumer) = &self.args.consumer {
             if self.args.restart {
                 self.log().forget(consumer.clone()).await?;

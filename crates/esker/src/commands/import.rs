@@ -74,7 +74,7 @@ pub(crate) async fn run(context: Context, args: Import) -> anyhow::Result<Exit> 
     let gate = PrivacyGate::new(readership, args.include_private, is_shared);
     let mut report = Report::new(rejects, gate, bar.clone());
     let start = store.events().log().end().await?.offset();
-    store.events().observe(report.count_removals());
+    store.events().observe(report.removal_observer());
     store.begin_bulk_load();
 
     let stop = context.interrupt.token();
@@ -107,7 +107,7 @@ pub(crate) async fn run(context: Context, args: Import) -> anyhow::Result<Exit> 
 
     let interrupted = context.interrupt.is_set();
     report.finish(context.json, interrupted)?;
-    let has_private = report.explain_private();
+    let has_private = report.warn_of_private();
     imported?;
     stored_deferred?;
     finished?;

@@ -9,6 +9,7 @@ mod arguments;
 mod file;
 mod lost_settings;
 mod proxy;
+mod purpose;
 mod questions;
 mod recipe;
 mod start_service;
@@ -24,7 +25,8 @@ use self::{
     arguments::{collect_recipe, load_before},
     lost_settings::LostSettings,
     proxy::Proxy,
-    recipe::{Purpose, Recipe},
+    purpose::Purpose,
+    recipe::Recipe,
 };
 use crate::{
     acme_checks,

@@ -16,25 +16,26 @@
 
 mod in_place;
 mod merge;
+mod merge_report;
 mod report;
+mod stores;
 
 use std::path::Path;
 
-use self::{in_place::finish_in_place, merge::merge_from};
-use crate::backup::restore::{RestoreMode, RestoreReport, Restorer, SourceStore};
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use esker_coord::Location;
-use esker_relay::internal::{Relay, accept_access};
+use esker_relay::internal::accept_access;
 use serde_json::json;
 
+use self::{in_place::finish_in_place, merge::merge_from, stores::restorer};
 use crate::{
     administration,
-    commands::serve::policies,
+    backup::restore::{RestoreMode, RestoreReport},
     config::Config,
     context::Context,
     exit::{Exit, Usage},
     location, output,
-    store::{self, Access, OpenStore, Purpose, jobs_only::JobDatabase, options},
+    store::{self, Access, Purpose, jobs_only::JobDatabase, options},
 };
 
 /// Arguments of `restore`.
@@ -59,7 +60,7 @@ Examples:
   esker restore --in-place
   esker restore --in-place --previous postgres://app@db/before")]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
-pub(crate) struct Restore {
+pub(crate) struct RestoreArgs {
     /// The backup: a SQLite file, or with --merge any store
     #[arg(required_unless_present_any = ["in_place", "accept_access"], conflicts_with = "in_place")]
     backup: Option<String>,
@@ -83,7 +84,7 @@ pub(crate) struct Restore {
     accept_access: bool,
 }
 
-pub(crate) async fn run(context: Context, args: Restore) -> anyhow::Result<Exit> {
+pub(crate) async fn run(context: Context, args: RestoreArgs) -> anyhow::Result<Exit> {
     // Leave the search index out, because the relay builds it again by itself.
     let mut config = context.config.clone();
     config.search.enabled = false;
@@ -185,54 +186,6 @@ async fn accept_access_rules(config: &Config, in_json: bool) -> anyhow::Result<E
     Ok(Exit::Done)
 }
 
-/// The store that a merge or a restore in place changes.
-enum RestoreTarget {
-    Store(Box<OpenStore>),
-    DryRunCopy(Box<SourceStore>),
-}
-
-impl RestoreTarget {
-    /// Opens the configured store for changes or, in a dry run, a temporary copy of it.
-    async fn open(config: &Config, mode: RestoreMode) -> anyhow::Result<Self> {
-        if !mode.is_dry_run {
-            let store = store::open(config, Purpose::Administration, Access::Change).await?;
-            return Ok(Self::Store(Box::new(store)));
-        }
-
-        let restorer = restorer(config, mode)?;
-        let copy = match store::configured(config)? {
-            Location::Sqlite { .. } => {
-                restorer
-                    .copy_of_file(&restorer.file, &restorer.database_options)
-                    .await
-            }
-            location => {
-                let original = open_source(config, &location, mode).await?;
-                let copy = Box::pin(restorer.copy_of_relay(&original.relay)).await;
-                original.relay.close().await;
-                copy
-            }
-        };
-        Ok(Self::DryRunCopy(Box::new(
-            copy.context("cannot copy the store for a dry run")?,
-        )))
-    }
-
-    fn relay(&self, config: &Config) -> anyhow::Result<Relay> {
-        match self {
-            Self::Store(store) => administration::relay(config, store),
-            Self::DryRunCopy(copy) => Ok(copy.relay.clone()),
-        }
-    }
-
-    async fn close(self) {
-        match self {
-            Self::Store(store) => store.close().await,
-            Self::DryRunCopy(copy) => copy.relay.close().await,
-        }
-    }
-}
-
 /// Replaces the configured SQLite file with the backup, whose file is at `path`.
 async fn replace(
     config: &Config,
@@ -251,33 +204,4 @@ async fn replace(
         report.problems.extend(store::give_media(&folder, &restorer.file));
     }
     Ok(report)
-}
-
-/// Opens the store that is read from: a backup, or the previous store.
-async fn open_source(config: &Config, location: &Location, mode: RestoreMode) -> anyhow::Result<SourceStore> {
-    if let Location::Sqlite { path, .. } = location {
-        let options = options::database_at(config, location, Purpose::Administration)?;
-        return Ok(restorer(config, mode)?.open_source(path, &options).await?);
-    }
-    let store = store::open_at(config, location, Purpose::Administration, Access::Read).await?;
-    Ok(administration::relay(config, &store)?.into())
-}
-
-/// A restorer for the configured store. For a store that is not a file, it works in the temporary folder.
-fn restorer(config: &Config, mode: RestoreMode) -> Result<Restorer, Usage> {
-    let file = store::file(config).unwrap_or_else(|| std::env::temp_dir().join("esker.db"));
-    let mut database = options::database_at(config, &store::configured(config)?, Purpose::Administration)?;
-    // The copy of a backup may be larger than the store's limit.
-    database.max_pages = None;
-
-    Ok(Restorer {
-        mode,
-        database_options: database,
-        event_options: options::events(config, Purpose::Administration),
-        sqlite_settings: options::rows(config, Purpose::Administration),
-        setup: policies::setup(config),
-        media_folder: config.media_folder(),
-        media_owner: store::user_of(&file),
-        file: file.canonicalize().unwrap_or(file),
-    })
 }

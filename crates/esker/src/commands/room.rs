@@ -5,21 +5,24 @@
 //! frees it. The id of a deleted room is never reused. To *adopt* an id is to make a room for the stored events that
 //! name it.
 
+mod adopt;
 mod members;
 mod move_in;
 pub(super) mod replies;
 
 use anyhow::bail;
-use esker_nostr::{PublicKey, nip19};
+use esker_nostr::nip19;
 use esker_relay::internal::{ListedCode, ListedRoom};
 use serde_json::json;
 
-use self::move_in::MoveIn;
+use self::{
+    adopt::{Adopt, adopt, list_orphaned},
+    move_in::MoveIn,
+};
 use crate::{
     administration::{self, Settings, events},
     context::Context,
     exit::{Exit, Usage},
-    filters,
     output::{self, printable},
     store::Access,
     table,
@@ -117,22 +120,8 @@ enum Command {
     Discard(replies::HeldReplySelection),
 }
 
-#[derive(Debug, clap::Args)]
-struct Adopt {
-    /// The room's id, as in the events' `h` tags
-    id: String,
-    /// The room's admin and first member
-    #[arg(long, value_name = "KEY", value_parser = filters::public_key)]
-    admin: Option<PublicKey>,
-    /// Let anybody read, write and join; by default, the room is private and closed
-    #[arg(long, requires = "admin")]
-    public: bool,
-    /// Take members, roles and flags from the stored lists that this key of the former relay has signed
-    #[arg(long, value_name = "KEY", value_parser = filters::public_key, conflicts_with = "admin")]
-    relay_key: Option<PublicKey>,
-}
-
 pub(crate) async fn run(context: Context, args: RoomArgs) -> anyhow::Result<Exit> {
+    // `move-in` may have to create the store, and so opens it by itself.
     if let Command::MoveIn(args) = &args.command {
         return move_in::run(&context, args).await;
     }
@@ -178,13 +167,6 @@ async fn list(settings: &Settings, deleted: bool) -> anyhow::Result<()> {
     };
     let if_empty = format!("there are no {}rooms", if deleted { "such " } else { "" });
     settings.print_list(&rooms, to_json, describe, &if_empty)
-}
-
-async fn list_orphaned(settings: &Settings) -> anyhow::Result<()> {
-    let rooms = settings.relay.orphaned_rooms().await?;
-    let to_json = |(id, count): &(String, u64)| json!({ "id": id, "events": count });
-    let to_line = |(id, count): &(String, u64)| format!("{}\t{}", printable(id), events(*count));
-    settings.print_list(&rooms, to_json, to_line, "no event names a missing room")
 }
 
 async fn codes(settings: &Settings, id: &str) -> anyhow::Result<()> {
@@ -251,44 +233,7 @@ async fn purge(settings: &Settings, id: &str, is_confirmed: bool) -> anyhow::Res
     Ok(output::result(settings.json, json!({ "purged": id }), text)?)
 }
 
-/// Makes a room for stored events. If the arguments name neither an admin nor a former relay, it suggests keys.
-async fn adopt(settings: &Settings, args: &Adopt) -> anyhow::Result<()> {
-    let relay = &settings.relay;
-    let id = args.id.as_str();
-    let room = match (args.admin, args.relay_key) {
-        (Some(admin), _) => relay.adopt(id, admin, args.public).await?,
-        (_, Some(origin)) => relay.adopt_from(id, origin).await?,
-        _ => {
-            // The keys that have signed stored metadata of this room are the candidates for `--relay-key`.
-            let keys = relay.describers(id).await?;
-            let keys: Vec<_> = keys.into_iter().take(5).map(nip19::npub).collect();
-            bail!(Usage(match &keys[..] {
-                [] => "name the room's admin with --admin".to_owned(),
-                keys => format!(
-                    "name the room's admin with --admin, or its former relay with --relay-key; the store has lists by {}",
-                    keys.join(", ")
-                ),
-            }))
-        }
-    };
-    for (event, author) in relay.unapplied_deletions(id).await? {
-        eprintln!(
-            "warning: a deletion by {} was not applied, because that key is not a known moderator; \
-             to apply it, run `esker delete --id {event}`",
-            nip19::npub(author)
-        );
-    }
-
-    output::result(settings.json, json!({ "room": to_json(&room) }), describe(&room))?;
-    if args.admin.is_some() && !args.public {
-        eprintln!(
-            "only the admin reads the room so far, and can add its members in a client or with `esker room add`"
-        );
-    }
-    note_outsiders(settings, &room);
-    Ok(())
-}
-
+/// Warns if some of the room's members are not allowed to use the relay.
 fn note_outsiders(settings: &Settings, room: &ListedRoom) {
     if room.outsiders > 0 && !settings.json {
         eprintln!(

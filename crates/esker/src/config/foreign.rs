@@ -79,19 +79,11 @@ pub(crate) fn translate(text: &str, path: &Path) -> Result<Translation, String> 
         Err(_) => strfry::parse(text).map_err(|(line, why)| unreadable(line, why))?,
     };
 
-    // The file belongs to the relay that knows more of its settings.
     let is_router = entries.iter().any(|entry| entry.name.starts_with("streams."));
-    let known = |relay: &&ForeignRelay| {
-        entries
-            .iter()
-            .filter(|entry| relay.mapping_of(&entry.name).is_some())
-            .count()
-    };
-    let relay = [&NOSTR_RS_RELAY, &STRFRY]
-        .into_iter()
-        .max_by_key(known)
-        .filter(|relay| is_router || known(relay) > 0);
-    let relay = relay.ok_or_else(|| unreadable(1, "it has none of their settings"))?;
+    let relay = likeliest_relay(&entries);
+    if !is_router && relay.count_mapped(&entries) == 0 {
+        return Err(unreadable(1, "it has none of their settings"));
+    }
 
     let mut translator = Translator {
         path,
@@ -125,6 +117,15 @@ pub(crate) fn translate(text: &str, path: &Path) -> Result<Translation, String> 
     })
 }
 
+/// The relay that knows more of the file's settings. A tie goes to strfry.
+fn likeliest_relay(entries: &[Entry]) -> &'static ForeignRelay {
+    if NOSTR_RS_RELAY.count_mapped(entries) > STRFRY.count_mapped(entries) {
+        &NOSTR_RS_RELAY
+    } else {
+        &STRFRY
+    }
+}
+
 /// Returns an entry that suggests that the file belongs to a third relay, which only shares some names with `relay`
 /// (RELAY-153). Returns `None` if the file seems to be that of `relay` itself.
 fn evidence_of_unknown_relay<'e>(
@@ -154,6 +155,7 @@ impl Translator<'_> {
 
         self.add_defaults(entries, evidence.is_some());
         self.translate_entries(entries);
+        // An unknown relay's behaviour cannot be imitated.
         if evidence.is_none() {
             self.keep_behaviour(entries);
         }
@@ -197,50 +199,50 @@ impl Translator<'_> {
     /// Translates each entry, and then the values that depend on several.
     fn translate_entries(&mut self, entries: &[Entry]) {
         let find = |name: &str| entries.iter().rfind(|entry| entry.name == name);
+        let is_disabled = |section: &str| find(&format!("{section}enabled")).is_none_or(Entry::is_off);
         for entry in entries {
-            // A `Dependent` entry is translated after this loop.
-            let mut sections = self
-                .relay
-                .sections_needing_enabled
-                .iter()
-                .filter(|section| entry.name.starts_with(**section));
-            if sections.any(|section| find(&format!("{section}enabled")).is_none_or(Entry::is_off)) {
+            let mut sections = self.relay.sections_needing_enabled.iter();
+            let has_no_effect =
+                sections.any(|section| entry.name.starts_with(*section) && is_disabled(section));
+            if has_no_effect {
                 self.unneeded_settings
-                    .extend((entry.line > 0).then(|| entry.name.clone()));
+                    .extend(entry.is_in_file().then(|| entry.name.clone()));
             } else if self.relay.mapping_of(&entry.name) != Some(Mapping::Dependent) {
                 self.translate_entry(entry);
             }
         }
 
-        let host = find(self.relay.address_setting);
-        let port = find(self.relay.port_setting);
-        let contact = find(self.relay.contact_setting);
-        if let Some((host, port)) = host.zip(port) {
-            // An IPv6 address needs brackets.
-            let name = host.text();
-            let name = if name.contains(':') && !name.starts_with('[') {
-                format!("[{name}]")
-            } else {
-                name
-            };
-            if host.line == 0 && name == "0.0.0.0" {
-                self.list_difference(
-                    host,
-                    "lets other machines connect; behind a proxy, use 127.0.0.1 in `listen`",
-                );
-            }
-            self.set(
-                if host.line > 0 { host } else { port },
-                "listen",
-                &format!("{name}:{}", port.text()),
-            );
+        // These are the `Dependent` entries.
+        if let Some(host) = find(self.relay.address_setting)
+            && let Some(port) = find(self.relay.port_setting)
+        {
+            self.translate_address(host, port);
         }
-
-        if let Some(contact) = contact.filter(|contact| !matches!(&*contact.text(), "" | "unset")) {
+        if let Some(contact) = find(self.relay.contact_setting)
+            && !matches!(&*contact.text(), "" | "unset")
+        {
             self.translate_contact(contact);
         }
-
         self.reconcile_keys();
+    }
+
+    /// Joins the address and the port into `listen`.
+    fn translate_address(&mut self, host: &Entry, port: &Entry) {
+        // An IPv6 address needs brackets.
+        let name = host.text();
+        let name = if name.contains(':') && !name.starts_with('[') {
+            format!("[{name}]")
+        } else {
+            name
+        };
+        if !host.is_in_file() && name == "0.0.0.0" {
+            self.list_difference(
+                host,
+                "lets other machines connect; behind a proxy, use 127.0.0.1 in `listen`",
+            );
+        }
+        let origin = if host.is_in_file() { host } else { port };
+        self.set(origin, "listen", &format!("{name}:{}", port.text()));
     }
 
     /// Corrects or reports what follows from several keys together.
@@ -318,9 +320,10 @@ impl Translator<'_> {
     }
 
     fn origin(&self, entry: &Entry) -> Origin {
-        match entry.line {
-            0 => Origin::Foreign(self.relay.name),
-            line => Origin::File(self.path.to_owned(), line),
+        if entry.is_in_file() {
+            Origin::File(self.path.to_owned(), entry.line)
+        } else {
+            Origin::Foreign(self.relay.name)
         }
     }
 }

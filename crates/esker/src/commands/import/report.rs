@@ -3,6 +3,10 @@
 //! The importer calls [`Report`] as its [`ImportObserver`]: `checked` after it has verified a line,
 //! `prepare` before it stores an event, `inserted` with the store's outcome, and `committed` after
 //! a batch.
+//!
+//! `prepare` also applies the [`PrivacyGate`], which keeps an event from gaining readers. The event is stored, left out
+//! because this store lacks a limit on its readers, or put into the [`Spool`], a temporary file. Spooled events are
+//! decided after the last line, when it is known which rooms are private.
 
 use std::{
     collections::BTreeMap,
@@ -76,6 +80,8 @@ fn serialize_counter<S: Serializer>(count: &AtomicU64, serializer: S) -> Result<
 /// The number of refused lines that are shown. `--rejects` writes all of them.
 const MAX_REFUSALS_SHOWN: u64 = 10;
 
+const MAX_ROOMS_SHOWN: usize = 5;
+
 impl Report {
     pub(super) fn new(rejects: Option<Output>, gate: PrivacyGate, bar: ProgressBar) -> Self {
         Self {
@@ -90,24 +96,24 @@ impl Report {
         }
     }
 
-    /// Reports an event that is left out, because the store lacks a limit.
-    pub(super) fn skipped(&mut self, source: &str, line: u64, limit: AccessLimit) -> io::Result<()> {
+    /// Reports an event that is left out, because the store lacks a limit on its readers.
+    pub(super) fn skip_private(&mut self, source: &str, line: u64, limit: AccessLimit) -> io::Result<()> {
         self.counts.private += 1;
         if !self.lacking_limits.contains(&limit) {
             self.lacking_limits.push(limit);
         }
-        self.refused(source, line, "private: more people could read this event here")
+        self.refuse(source, line, "private: more people could read this event here")
     }
 
-    /// Counts events as left out that were stored at first.
-    pub(super) fn taken_back(&mut self, events: u64) {
+    /// Counts events that were stored, and then removed again because they have turned out to be private.
+    pub(super) fn count_taken_back(&mut self, events: u64) {
         let counts = &mut self.counts;
         counts.stored = counts.stored.saturating_sub(events);
         counts.private += events;
     }
 
     /// Says what to do about the private events, and returns whether any are left out or hidden from their readers.
-    pub(super) fn explain_private(&self) -> bool {
+    pub(super) fn warn_of_private(&self) -> bool {
         if self.counts.private > 0 {
             let settings: Vec<_> = self.lacking_limits.iter().map(|limit| limit.setting()).collect();
             eprintln!(
@@ -122,7 +128,7 @@ impl Report {
         if !missing.is_empty() {
             let ids: Vec<_> = missing
                 .iter()
-                .take(5)
+                .take(MAX_ROOMS_SHOWN)
                 .map(|(id, _)| output::printable(id))
                 .collect();
             eprintln!(
@@ -134,7 +140,7 @@ impl Report {
     }
 
     /// An observer of the store that counts the removed events.
-    pub(super) fn count_removals(&self) -> Observer {
+    pub(super) fn removal_observer(&self) -> Observer {
         let removed = Arc::clone(&self.counts.removed);
         Arc::new(move |changes| {
             // Removals by other processes do not count, and can be told by their missing event. Nor do erasures count,
@@ -147,7 +153,7 @@ impl Report {
     }
 
     /// Shows a refused line, unless too many were shown, and writes it to the file of `--rejects`.
-    fn refused(&mut self, source: &str, line: u64, reason: &str) -> io::Result<()> {
+    fn refuse(&mut self, source: &str, line: u64, reason: &str) -> io::Result<()> {
         self.refused_lines += 1;
         if self.refused_lines <= MAX_REFUSALS_SHOWN {
             self.bar.suspend(|| eprintln!("{source}:{line}: {reason}"));
@@ -225,12 +231,13 @@ impl ImportObserver for Report {
             Verdict::Duplicate => self.counts.duplicates += 1,
             Verdict::Invalid(reason) => {
                 self.counts.invalid += 1;
-                self.refused(source, line, reason)?;
+                self.refuse(source, line, reason)?;
             }
         }
         Ok(())
     }
 
+    /// Returns the event if it is to be stored now. `limits` are those that an export has written beside it.
     fn prepare(
         &mut self,
         source: &Arc<str>,
@@ -244,28 +251,33 @@ impl ImportObserver for Report {
                 self.counts.invalid += 1;
                 let reason = format!("invalid: the limits on the event's readers are unknown: {error}");
                 return self
-                    .refused(source, line, &output::printable(&reason))
+                    .refuse(source, line, &output::printable(&reason))
                     .map(|()| None);
             }
         };
 
         if let Some(reason) = self.gate.refusal(&event, &privacy) {
             *self.counts.rejected.entry(reason.to_owned()).or_default() += 1;
-            return self.refused(source, line, reason).map(|()| None);
+            return self.refuse(source, line, reason).map(|()| None);
         }
 
-        let entry = |is_skipped| SpoolEntry {
+        let entry = || SpoolEntry {
             source: source.to_string(),
             line,
-            is_skipped,
+            is_skipped: false,
         };
         match self.gate.admit(source, Arc::clone(&event), privacy) {
             ImportDecision::Store(event) => return Ok(Some(event)),
-            ImportDecision::Wait(event) => self.spool.push(&entry(false), &event)?,
+            ImportDecision::Wait(event) => self.spool.push(&entry(), &event)?,
             ImportDecision::Skip(limit) => {
-                self.skipped(source, line, limit)?;
+                self.skip_private(source, line, limit)?;
+                // A deletion request must still block its targets, so it is stored later as a sealed request.
                 if event.kind() == kind::DELETION {
-                    self.spool.push(&entry(true), &event)?;
+                    let skipped = SpoolEntry {
+                        is_skipped: true,
+                        ..entry()
+                    };
+                    self.spool.push(&skipped, &event)?;
                 }
             }
         }
@@ -282,7 +294,7 @@ impl ImportObserver for Report {
             Outcome::Rejected(_) => {
                 let (_, reason) = outcome.reply();
                 *self.counts.rejected.entry(reason.clone()).or_default() += 1;
-                self.refused(source, line, &reason)?;
+                self.refuse(source, line, &reason)?;
             }
         }
         Ok(())

@@ -88,7 +88,7 @@ pub(super) async fn finish(
             events.push(admitted);
         } else {
             if !entry.is_skipped {
-                report.skipped(&entry.source, entry.line, AccessLimit::Rooms)?;
+                report.skip_private(&entry.source, entry.line, AccessLimit::Rooms)?;
             }
             if event.kind() == kind::DELETION {
                 insert(store, report, &mut entries, &mut events).await?;
@@ -102,7 +102,7 @@ pub(super) async fn finish(
     insert(store, report, &mut entries, &mut events).await?;
 
     let removed = remove_replies(store, report.gate.private_ids(), offset_before_import).await?;
-    report.taken_back(removed);
+    report.count_taken_back(removed);
     Ok(())
 }
 

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use esker_nostr::{PublicKey, text::has_secret_key};
 
 use super::{
-    Init, questions,
-    recipe::{Purpose, Recipe, is_kept},
+    Init, Purpose, questions,
+    recipe::{Recipe, is_kept},
 };
 use crate::{
     config::{Config, KeyFlag, Sources},

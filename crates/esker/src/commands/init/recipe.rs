@@ -1,13 +1,14 @@
-//! The purposes of a relay, and the configuration for each. `docs/relay/recipes.md` shows the same.
+//! Writes the configuration file of `esker init`.
 //!
-//! `esker init` collects the operator's choices in a [`Recipe`], and writes a configuration file
-//! from it.
+//! A [`Recipe`] has the operator's choices. `before` is the configuration that the new file replaces, or the defaults.
+//! Only a few of its keys are kept ([`is_kept`]).
 
 use std::net::SocketAddr;
 
 use esker_coord::Location;
 use esker_nostr::{PublicKey, nip19::npub, text::printable_json};
 
+use super::Purpose;
 use crate::{
     commands::admin::reachable,
     config::{Config, ListedKey},
@@ -32,16 +33,6 @@ pub(super) fn is_kept(key: &str) -> bool {
     INHERITED_KEYS.contains(&key) || key.starts_with("tls.") || key.starts_with("media.")
 }
 
-/// The purpose of a relay.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum Purpose {
-    Public,
-    Personal,
-    Family,
-    Inbox,
-    Community,
-}
-
 /// The operator's choices.
 pub(super) struct Recipe {
     pub(super) purpose: Purpose,
@@ -55,107 +46,6 @@ pub(super) struct Recipe {
     /// True if the operator has chosen `media.by_link = "all"`.
     pub(super) shares_files_by_link: bool,
     pub(super) is_interactive: bool,
-}
-
-impl Purpose {
-    pub(super) fn name(self) -> String {
-        format!("{self:?}").to_lowercase()
-    }
-
-    pub(super) fn summary(self) -> &'static str {
-        match self {
-            Self::Public => "anyone reads and writes, within rate limits",
-            Self::Personal => "your outbox, inbox and archive; your network replies",
-            Self::Family => "only you and the people you name read and write",
-            Self::Inbox => "your outbox and inbox; anyone replies",
-            Self::Community => "members join by invite, and talk in rooms",
-        }
-    }
-
-    /// True if only members may read such a relay.
-    pub(super) fn has_members(self) -> bool {
-        matches!(self, Self::Family | Self::Community)
-    }
-
-    /// The rest of the section `[policy]`, and the sections after it.
-    fn rules(self) -> &'static str {
-        match self {
-            Self::Public => {
-                r#"# Anyone may write, within these limits.
-events_per_minute_per_ip = 300
-events_per_minute_per_author = 120
-# Give remote signers (NIP-46) and wallets (NIP-47) a higher limit of their own.
-signers_and_wallets = true
-
-[events]
-# Remove the oldest events above this size. By default, all are kept.
-# kept_bytes = "20GB"
-"#
-            }
-            Self::Personal => {
-                r#"# You write, and others may write events that tag you. Only you can read your private messages.
-writers = "allowed"
-accept_replies = true
-# Raise the limits on what others may send: per IP address, and all together.
-stranger_events_per_minute = 60
-stranger_daily_bytes = "100MB"
-# Carry the messages of anyone's remote signer (NIP-46) and wallet (NIP-47).
-# signers_and_wallets = true
-
-[personal]
-# Accept replies only from your follows, and from keys that `min_followers` of them follow.
-trust_network = true
-# min_followers = 3
-# Mirror your events and your mentions from the relays in your relay list.
-fetch_history = true
-"#
-            }
-            Self::Family => {
-                r#"# Only you and the allowed authors may write and read. Add one with `esker allow npub1…`.
-# Anyone may send one of you a private message (a gift wrap).
-writers = "allowed"
-readers = "allowed"
-# Carry the messages of anyone's remote signer (NIP-46) and wallet (NIP-47).
-# signers_and_wallets = true
-# Also accept strangers' replies, reactions and zaps that tag one of you.
-# accept_replies = true
-"#
-            }
-            Self::Inbox => {
-                r#"# You write, and strangers may write only events that tag you. Only you can read the gift wraps for you.
-writers = "allowed"
-accept_replies = true
-events_per_minute_per_ip = 120
-# Raise the limits on what strangers may send: per IP address, and all together.
-stranger_events_per_minute = 60
-stranger_daily_bytes = "100MB"
-# Carry the messages of anyone's remote signer (NIP-46) and wallet (NIP-47).
-# signers_and_wallets = true
-# Hide the replies and reactions too.
-# readers = "allowed"
-"#
-            }
-            Self::Community => {
-                r#"# Only members may write and read. Set `readers = "all"` to let anyone read.
-writers = "allowed"
-readers = "allowed"
-# Raise the limit on what all strangers together may send.
-stranger_daily_bytes = "100MB"
-# Carry the messages of anyone's remote signer (NIP-46) and wallet (NIP-47).
-# signers_and_wallets = true
-
-[members]
-# People join with a link from `esker invite create` (NIP-43).
-enabled = true
-
-[rooms]
-# Members create and moderate rooms in their clients (NIP-29).
-enabled = true
-creators = "allowed"
-"#
-            }
-        }
-    }
 }
 
 impl Recipe {
@@ -211,45 +101,49 @@ impl Recipe {
         text += "# Your public key, which may always write, read and sign in at /admin.\n";
         text += &assignment("pubkey", &npub(self.operator));
 
-        // The former `[tls]` is kept only if it suits the new URL.
-        let suits_url = if before.tls.acme {
-            self.url.allows_acme()
-        } else {
-            self.url.is_encrypted
-        };
-        let has_tls = self.acme || before.tls.is_on() && suits_url;
-        let origins = &before.origins;
+        let has_tls = self.acme || self.keeps_tls(before);
+        let has_proxy_keys =
+            before.origins.proxy_trusted.is_chosen() || before.origins.proxy_header.is_chosen();
         // A relay without TLS of its own is behind a reverse proxy. An existing `[proxy]` is kept in any case.
-        if !has_tls || origins.proxy_trusted.is_chosen() || origins.proxy_header.is_chosen() {
-            text +=
-                "\n[proxy]\n# Trust the reverse proxy at this address to report each client's IP address.\n";
-            text += &if origins.proxy_trusted.is_chosen() {
-                assignment("trusted", &before.proxy.trusted.text)
-            } else {
-                // Assume a proxy on this machine.
-                assignment("trusted", &reachable(listen).ip().to_string())
-            };
-            if origins.proxy_header.is_chosen() {
-                text += &assignment("header", &before.proxy.header);
-            }
+        if !has_tls || has_proxy_keys {
+            text += &proxy_section(before, listen);
         }
-
-        // ACME replaces any certificate files. Otherwise the old `[tls]` is copied, unless it is on and does not suit
-        // the URL.
-        if self.acme {
-            let acme = "# Get a certificate, and accept the terms of its authority.\nacme = true\n";
-            text += &section(before, "tls", acme, &["acme", "certificate_file", "key_file"]);
-        } else if has_tls || !before.tls.is_on() {
-            text += &section(before, "tls", "", &[]);
-        }
-
+        text += &self.tls_section(before);
         text += &section(before, "media", &self.media_lines(before), &[]);
 
         if is_sqlite_file(store) {
             text += "\n[backup]\n# Keep three daily backups beside the store. Copy them to another machine too.\nenabled = true\n";
         }
 
-        text += "\n[policy]\n";
+        text + &self.policy_sections(before)
+    }
+
+    /// Returns `true` if the former `[tls]` is on, and suits the new URL.
+    fn keeps_tls(&self, before: &Config) -> bool {
+        let suits_url = if before.tls.acme {
+            self.url.allows_acme()
+        } else {
+            self.url.is_encrypted
+        };
+        before.tls.is_on() && suits_url
+    }
+
+    /// ACME replaces any certificate files. Otherwise the former `[tls]` is copied, unless it is on and does not suit
+    /// the URL.
+    fn tls_section(&self, before: &Config) -> String {
+        if self.acme {
+            let acme = "# Get a certificate, and accept the terms of its authority.\nacme = true\n";
+            section(before, "tls", acme, &["acme", "certificate_file", "key_file"])
+        } else if self.keeps_tls(before) || !before.tls.is_on() {
+            section(before, "tls", "", &[])
+        } else {
+            String::new()
+        }
+    }
+
+    /// `[policy]`, and the further sections that the purpose needs.
+    fn policy_sections(&self, before: &Config) -> String {
+        let mut text = String::from("\n[policy]\n");
         if !self.members.is_empty() {
             text += "allowed_authors = [\n";
             text.extend(
@@ -260,6 +154,7 @@ impl Recipe {
             text += "]\n";
         }
         text += self.purpose.rules();
+        // These rules end within `[personal]`, with the key about the owner's relay list.
         if self.purpose == Purpose::Personal {
             text +=
                 "# Ask these relays for that list. Otherwise the relay waits until your client sends it.\n";
@@ -274,6 +169,22 @@ impl Recipe {
         }
         text
     }
+}
+
+fn proxy_section(before: &Config, listen: SocketAddr) -> String {
+    let mut text = String::from(
+        "\n[proxy]\n# Trust the reverse proxy at this address to report each client's IP address.\n",
+    );
+    text += &if before.origins.proxy_trusted.is_chosen() {
+        assignment("trusted", &before.proxy.trusted.text)
+    } else {
+        // Assume a proxy on this machine.
+        assignment("trusted", &reachable(listen).ip().to_string())
+    };
+    if before.origins.proxy_header.is_chosen() {
+        text += &assignment("header", &before.proxy.header);
+    }
+    text
 }
 
 fn is_sqlite_file(store: &str) -> bool {

@@ -12,7 +12,7 @@ use esker_nostr::Filter;
 use esker_relay::internal::{Relay, ensure_stopped, jump, rotate_sessions};
 use tracing::subscriber::{NoSubscriber, with_default};
 
-use super::{RestoreTarget, open_source};
+use super::stores::{RestoreTarget, open_source};
 use crate::backup::{
     BackupError,
     restore::{RestoreMode, RestoreReport},

@@ -4,7 +4,10 @@ use anyhow::{Context as _, bail};
 use esker_coord::Location;
 use esker_relay::internal::{Relay, merge};
 
-use super::{RestoreTarget, open_source, report};
+use super::{
+    merge_report::print_merge,
+    stores::{RestoreTarget, open_source},
+};
 use crate::backup::{restore::RestoreMode, uploads::fill_media_folder};
 use crate::{
     administration::events,
@@ -35,7 +38,7 @@ pub(super) async fn merge_from(
     let merged = merged?;
     let (files, problems) =
         files.with_context(|| format!("brought back {}, but not all files", events(merged.merged)))?;
-    report::print_merge(&merged, files.added, &problems, config, mode, in_json)
+    print_merge(&merged, files.added, &problems, config, mode, in_json)
 }
 
 /// Copies from the backup the uploaded files that the store has a record of, but whose bytes are lost.

@@ -1,13 +1,13 @@
-//! Prints the report of a restore or a merge: what it has carried over, and what is lost.
+//! Prints the report of a restore: what it has carried over, and what is lost. A merge's report shares some parts.
 //!
 //! The report goes to standard output, and its warnings to standard error. The exit status is
-//! [`Exit::Partly`] if something was damaged, unreadable or withheld.
+//! [`Exit::Partly`] if something was damaged or unreadable.
 
 use std::collections::BTreeMap;
 
 use crate::backup::restore::{RestoreMode, RestoreReport};
 use esker_coord::engine::with_sources;
-use esker_relay::internal::{AccessRule, Carried, LaterGrants, Merged, Subject, events_and_files};
+use esker_relay::internal::{AccessRule, Carried, LaterGrants, Subject};
 use serde_json::{Value, json};
 
 use crate::{
@@ -29,7 +29,7 @@ const DRY_RUN_ON_POSTGRES: &str = "dry run: nothing was changed, except that the
     jump ahead when it is first opened; this would be the result";
 
 /// Returns the first line of a dry run. A store without a file is a PostgreSQL database.
-fn dry_run_heading(config: &Config) -> &'static str {
+pub(super) fn dry_run_heading(config: &Config) -> &'static str {
     if crate::store::file(config).is_some() {
         DRY_RUN
     } else {
@@ -37,31 +37,8 @@ fn dry_run_heading(config: &Config) -> &'static str {
     }
 }
 
-/// Says why events have not come back, or stay hidden.
-fn omission_lines(merged: &Merged) -> Vec<String> {
-    let mut lines = Vec::new();
-    if merged.outdated > 0 {
-        lines.push(format!("left out {} that today's retention rules do not keep; correct `[[retention]]`, reload the relay, and merge again", events(merged.outdated)));
-    }
-
-    // `outdated` is a part of `left_out`.
-    let others = merged.left_out - merged.outdated;
-    if others > 0 {
-        lines.push(format!("left out {others}: withdrawn, banned, replaced, expired, in a purged room, or part of the relay's state"));
-    }
-
-    if merged.quarantined > 0 {
-        lines.push(format!("this store's quarantine has {} of the backup; see `esker changes`, and lift the ban or correct the cause", events(merged.quarantined)));
-    }
-
-    if merged.has_undoable_rooms {
-        lines.push("a deleted room stays hidden until you run `esker room undelete ID`; see `esker room list --deleted`".to_owned());
-    }
-    lines
-}
-
 /// Converts counts to an array of objects. Their names are prose, so they are not used as field names.
-fn counts_to_json(counts: &BTreeMap<&str, u64>) -> Value {
+pub(super) fn counts_to_json(counts: &BTreeMap<&str, u64>) -> Value {
     counts
         .iter()
         .map(|(what, count)| json!({ "what": what, "count": count }))
@@ -69,14 +46,14 @@ fn counts_to_json(counts: &BTreeMap<&str, u64>) -> Value {
 }
 
 /// Warns of the limits on reading and writing that the backup records, and that the configuration lacks.
-fn warn_of_access(missing: &[AccessRule]) {
+pub(super) fn warn_of_access(missing: &[AccessRule]) {
     if let Some([found, remedy]) = AccessRule::warning(missing) {
         eprintln!("warning: {found}; {remedy}");
     }
 }
 
 /// Lists the counts of what was carried over, those of what was not (under `lost_heading`), and the later grants.
-fn state_lines(carried: &Carried, lost_heading: &str) -> Vec<String> {
+pub(super) fn state_lines(carried: &Carried, lost_heading: &str) -> Vec<String> {
     let mut lines = Vec::new();
     for (heading, counts) in [("carried over:", &carried.kept), (lost_heading, &carried.lost)] {
         if !counts.is_empty() {
@@ -123,69 +100,6 @@ fn grant_lines(grants: &LaterGrants) -> Vec<String> {
         ));
     }
     lines
-}
-
-pub(super) fn print_merge(
-    merged: &Merged,
-    restored_files: u64,
-    problems: &[String],
-    config: &Config,
-    mode: RestoreMode,
-    in_json: bool,
-) -> anyhow::Result<Exit> {
-    if in_json {
-        let mut report = serde_json::to_value(merged)?;
-        report["files"] = restored_files.into();
-        report["carried_over"] = counts_to_json(&merged.state.kept);
-        report["lost"] = counts_to_json(&merged.state.lost);
-        report["grants"] = json!(merged.state.grants);
-        report["dry_run"] = mode.is_dry_run.into();
-        output::line(report)?;
-    } else {
-        if mode.is_dry_run {
-            output::line(dry_run_heading(config))?;
-        }
-        output::line(format_args!(
-            "brought back {}",
-            events_and_files(merged.merged, restored_files)
-        ))?;
-        omission_lines(merged).into_iter().try_for_each(output::line)?;
-        state_lines(&merged.state, "also left out:")
-            .into_iter()
-            .try_for_each(output::line)?;
-    }
-
-    if let Some(note) = crate::commands::room::replies::held_note(merged.held) {
-        eprintln!("{note}");
-    }
-    // Withheld events were left out because more people could read them in this store than in the source.
-    if let Some(limit) = merged.lacking_limit {
-        eprintln!(
-            "left out {} that more people could read here; merge again with {}, or set that key to its open value to publish them",
-            events(merged.withheld),
-            limit.setting()
-        );
-    } else if merged.withheld > 0 {
-        eprintln!(
-            "left out {} of rooms that are missing here, or have more readers; if the source is a later state of this store, name it in \
-             `esker restore --in-place --previous`, and merge again; bring another relay's rooms with `esker room move-in`",
-            events(merged.withheld)
-        );
-    }
-    if merged.damaged > 0 {
-        eprintln!(
-            "some events of the backup are damaged ({} or more)",
-            merged.damaged
-        );
-    }
-    for problem in problems {
-        eprintln!("{problem}");
-    }
-    warn_of_access(&merged.missing_access);
-
-    let is_complete =
-        merged.withheld + merged.damaged == 0 && !merged.state.has_damage && problems.is_empty();
-    Ok(if is_complete { Exit::Done } else { Exit::Partly })
 }
 
 pub(super) fn print_restore(

@@ -50,6 +50,11 @@ impl Entry {
             ])
     }
 
+    /// Returns `false` for a default that the file leaves out.
+    pub(super) fn is_in_file(&self) -> bool {
+        self.line > 0
+    }
+
     /// Returns `true` if it turns nothing on.
     pub(super) fn is_off(&self) -> bool {
         matches!(

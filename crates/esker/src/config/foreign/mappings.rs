@@ -1,4 +1,9 @@
 //! The settings of strfry and nostr-rs-relay, and what each means to Esker.
+//!
+//! A *setting* is a name in the other relay's file, and a *key* is one in Esker's. A *difference* is a message that tells
+//! the user what `esker import-config` could not keep.
+
+use super::Entry;
 
 /// What the value of a setting becomes in Esker. A variant's first field is Esker's key.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -13,8 +18,7 @@ pub(super) enum Mapping {
         key: &'static str,
         if_empty: (&'static str, &'static str),
     },
-    /// It is the limit in this key, after a multiplication by the factor. The factor is in thousandths, so 1 converts
-    /// microseconds to milliseconds.
+    /// It is the limit in this key, after a multiplication by the factor, which is in thousandths.
     Limit(&'static str, i64),
     /// Like `Limit`, but the other relay takes 0 as no limit. Esker then keeps its default, and lists a difference.
     OptionalLimit(&'static str, i64),
@@ -32,6 +36,7 @@ pub(super) enum Mapping {
     Remark,
     /// The address, the port or the contact's key, whose translation depends on other values.
     Dependent,
+    /// It tunes something that Esker does not have, or does by itself.
     Unneeded,
 }
 
@@ -41,8 +46,8 @@ use Mapping::{
 
 /// The factor of a limit whose unit is the same in both relays. Factors are in thousandths.
 const SAME_UNIT: i64 = 1_000;
-/// The factor from seconds to milliseconds.
 const SECONDS_TO_MS: i64 = 1_000 * SAME_UNIT;
+const MICROSECONDS_TO_MS: i64 = SAME_UNIT / 1_000;
 
 /// The settings of another relay.
 pub(super) struct ForeignRelay {
@@ -66,6 +71,7 @@ pub(super) struct ForeignRelay {
     pub(super) differences_if_absent: &'static [(&'static str, &'static str)],
     /// The differences to list for every file.
     pub(super) differences: &'static [&'static str],
+    /// The sections whose settings have no effect unless their setting `enabled` is on.
     pub(super) sections_needing_enabled: &'static [&'static str],
     /// `(setting, when, difference)`: the difference is listed after the setting's name.
     pub(super) remarks: &'static [(&'static str, When, &'static str)],
@@ -92,6 +98,14 @@ impl When {
 impl ForeignRelay {
     pub(super) fn has(&self, name: &str) -> bool {
         self.mapping_of(name).is_some() || self.without_equivalent.iter().any(|known| is_named(known, name))
+    }
+
+    /// The number of entries that have a mapping.
+    pub(super) fn count_mapped(&self, entries: &[Entry]) -> usize {
+        entries
+            .iter()
+            .filter(|entry| self.mapping_of(&entry.name).is_some())
+            .count()
     }
 
     /// Returns the mapping of a setting, or `None` if it is unknown or has no equivalent.
@@ -141,7 +155,7 @@ pub(super) static STRFRY: ForeignRelay = ForeignRelay {
         ),
         (
             "relay.queryTimesliceBudgetMicroseconds",
-            Limit("limits.query_slice_ms", 1),
+            Limit("limits.query_slice_ms", MICROSECONDS_TO_MS),
         ),
         (
             "relay.autoPingSeconds",
