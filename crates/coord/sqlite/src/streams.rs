@@ -3,6 +3,7 @@
 //! All streams share one table, whose key combines the stream's id and the offset: see [`event_key`]. The column `key`
 //! is unrelated: it is an optional text that the publisher gives an event.
 
+pub(crate) mod consumer_status;
 pub(crate) mod consumers;
 mod engine;
 

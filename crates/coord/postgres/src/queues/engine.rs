@@ -14,13 +14,8 @@ use crate::{
     admin::rewind,
     engine::submit,
     queues::{
-        self,
-        acks::Ack,
-        enqueue::Enqueue,
-        exchange::{self, ExchangeCall},
-        job, polls,
-        results::ReportResult,
-        settings,
+        self, acks::Ack, claimed_jobs, dead, enqueue::Enqueue, exchange::ExchangeCall, job, polls,
+        results::ReportResult, settings,
     },
     streams,
     worker::maintenance,
@@ -34,7 +29,9 @@ impl QueueEngine for PostgresEngine {
     }
 
     fn heartbeat(&self, queue: Name, claim: Claim, extend: i64) -> BoxFuture<'_, Result<bool>> {
-        self.run(move |database| async move { queues::heartbeat(&database, &queue, &claim, extend).await })
+        self.run(
+            move |database| async move { claimed_jobs::heartbeat(&database, &queue, &claim, extend).await },
+        )
     }
 
     fn cancel(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
@@ -50,7 +47,7 @@ impl QueueEngine for PostgresEngine {
     }
 
     fn sweep_expired(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
-        self.run(move |database| async move { queues::sweep(&database, &queue).await })
+        self.run(move |database| async move { dead::sweep(&database, &queue).await })
     }
 
     fn keep_journal(&self, queue: Name, keep: bool) -> BoxFuture<'_, Result<()>> {
@@ -63,7 +60,9 @@ impl QueueEngine for PostgresEngine {
     }
 
     fn report(&self, queue: Name, claim: Claim, report: String) -> BoxFuture<'_, Result<bool>> {
-        self.run(move |database| async move { queues::report(&database, &queue, &claim, &report).await })
+        self.run(
+            move |database| async move { claimed_jobs::report(&database, &queue, &claim, &report).await },
+        )
     }
 
     fn next_ready(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>> {
@@ -83,11 +82,11 @@ impl QueueEngine for PostgresEngine {
     }
 
     fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
-        self.run(move |database| async move { queues::redrive_all(&database, &queue).await })
+        self.run(move |database| async move { dead::redrive_all(&database, &queue).await })
     }
 
     fn purge_dead(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
-        self.run(move |database| async move { queues::purge(&database, &queue).await })
+        self.run(move |database| async move { dead::purge(&database, &queue).await })
     }
 
     fn enqueue(&self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
@@ -147,7 +146,7 @@ impl QueueEngine for PostgresEngine {
         token: i64,
     ) -> BoxFuture<'_, Result<Vec<(i64, Option<Crash>)>>> {
         self.run(
-            move |database| async move { exchange::find_claims(&database, &queue, &worker, token).await },
+            move |database| async move { claimed_jobs::find_claims(&database, &queue, &worker, token).await },
         )
     }
 
@@ -158,23 +157,25 @@ impl QueueEngine for PostgresEngine {
         end: ClaimEnd,
         crash: Option<Crash>,
     ) -> BoxFuture<'_, Result<Option<JobState>>> {
-        self.run(move |database| async move { queues::end(&database, &queue, &claim, end, crash).await })
+        self.run(
+            move |database| async move { claimed_jobs::end(&database, &queue, &claim, end, crash).await },
+        )
     }
 
     fn set_attempts(&self, queue: Name, claim: Claim, attempts: i64) -> BoxFuture<'_, Result<()>> {
-        self.run(
-            move |database| async move { queues::set_attempts(&database, &queue, &claim, attempts).await },
-        )
+        self.run(move |database| async move {
+            claimed_jobs::set_attempts(&database, &queue, &claim, attempts).await
+        })
     }
 
     fn add_options(&self, queue: Name, claim: Claim, options: JobExtras) -> BoxFuture<'_, Result<()>> {
-        self.run(
-            move |database| async move { queues::add_options(&database, &queue, &claim, &options).await },
-        )
+        self.run(move |database| async move {
+            claimed_jobs::add_options(&database, &queue, &claim, &options).await
+        })
     }
 
     fn was_cancelled(&self, claim: Claim) -> BoxFuture<'_, Result<bool>> {
-        self.run(move |database| async move { queues::was_cancelled(&database, &claim).await })
+        self.run(move |database| async move { claimed_jobs::was_cancelled(&database, &claim).await })
     }
 
     fn absence(&self, id: i64) -> BoxFuture<'_, Result<AbsenceReason>> {
@@ -205,7 +206,7 @@ impl QueueEngine for PostgresEngine {
     }
 
     fn delete_dead(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
-        self.run(move |database| async move { queues::delete_dead(&database, &queue, id).await })
+        self.run(move |database| async move { dead::delete_dead(&database, &queue, id).await })
     }
 
     fn forget_idempotency_keys(&self, queue: Name) -> BoxFuture<'_, Result<()>> {

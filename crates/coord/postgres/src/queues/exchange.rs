@@ -2,13 +2,13 @@
 //!
 //! Concurrent [`Exchange`]s run as one batch, in a single statement. Their claim requests are flattened into [`Requests`], and each
 //! row of the result names the request that it belongs to. A request stops at the [`RiskyJob`] that its [`Admission`] excludes.
+//! A job is risky if it is on its last attempt, and above all if it is a suspect, which must run alone.
 //! While an old snapshot blocks the vacuum, the statement also takes and returns [`Bookmarks`].
 
 use std::{borrow::Cow, sync::Arc};
 
 use esker_coord_api::{
-    Admission, ClaimReply, Claimed, Crash, Exchange, ExchangeReply, LocalName, MAX_EXPIRED_PER_CLAIM, Name,
-    RiskyJob,
+    Admission, ClaimReply, Claimed, Exchange, ExchangeReply, MAX_EXPIRED_PER_CLAIM, Name, RiskyJob,
 };
 use esker_db_postgres::{Call, Database, Error as DatabaseError};
 use tokio_postgres::{Row, types::Type};
@@ -19,7 +19,7 @@ use super::{
     job,
     quiet_queues::QuietQueues,
 };
-use crate::{Error, single_row, streams::MAX_BYTES, text::escape};
+use crate::{single_row, streams::MAX_BYTES, text::escape};
 
 /// Acknowledges before it claims, so that the finished jobs no longer count against concurrency limits.
 ///
@@ -52,7 +52,7 @@ const BOOKMARK_ROW: i32 = -2;
 /// One caller's exchange.
 pub(crate) struct ExchangeCall {
     pub(crate) exchange: Exchange,
-    /// For each request, the size from which it makes a batch claim.
+    /// For each request, the size from which it makes a batch claim, or `None` if it never does.
     pub(crate) min_batch_sizes: Vec<Option<i32>>,
     /// All calls of a store share this watch, so a batch uses that of its first call.
     pub(crate) snapshots: Arc<SnapshotWatch>,
@@ -105,29 +105,7 @@ impl Call for ExchangeCall {
         for (call, reply) in calls.iter().zip(&mut replies) {
             reply.acked.extend(acked.by_ref().take(call.exchange.acks.len()));
         }
-
-        rows.sort_by_cached_key(|row| [RANK, RUN_AT, ID].map(|column| row.get::<_, Option<i64>>(column)));
-        for row in &rows {
-            match row.get::<_, i32>(REQUEST) {
-                DEAD_ROW => {
-                    let Origin { call, claim } = requests.origins[index_of(row.get(RANK))];
-                    let queue = &calls[call].exchange.claims[claim].queue;
-                    replies[call].claims[claim]
-                        .dead
-                        .push(job::read(row, FIRST_JOB_COLUMN, queue));
-                }
-                request => {
-                    let Origin { call, claim } = requests.origins[index_of(request.into())];
-                    let exchange = &calls[call].exchange;
-                    read_row(
-                        row,
-                        &exchange.claims[claim].queue,
-                        exchange.token,
-                        &mut replies[call].claims[claim],
-                    );
-                }
-            }
-        }
+        requests.distribute_jobs(rows, calls, &mut replies);
 
         for (call, reply) in calls.iter().zip(&replies) {
             call.quiet_queues.note_reply(&call.exchange, reply);
@@ -165,7 +143,7 @@ impl ExchangeCall {
 ///
 /// Three states mark the risky job. `suspect` and `last_attempt` stand for a job that was not claimed, and `alone` is
 /// a suspect that was claimed.
-fn read_row(row: &Row, queue: &Name, token: i64, reply: &mut ClaimReply) {
+fn add_to_reply(row: &Row, queue: &Name, token: i64, reply: &mut ClaimReply) {
     let state: &str = row.get(STATE);
     let is_claimed = !matches!(state, "suspect" | "last_attempt");
     if is_claimed {
@@ -186,7 +164,7 @@ fn read_row(row: &Row, queue: &Name, token: i64, reply: &mut ClaimReply) {
 
 /// The position of a request's call in the batch, and of the request among that call's claims.
 #[derive(Clone, Copy)]
-struct Origin {
+struct RequestPosition {
     call: usize,
     claim: usize,
 }
@@ -195,7 +173,8 @@ struct Origin {
 /// share an index search.
 #[derive(Default)]
 struct Requests<'a> {
-    origins: Vec<Origin>,
+    /// Each field has one entry for each request, in the same order.
+    positions: Vec<RequestPosition>,
     queues: Vec<&'a str>,
     workers: Vec<Cow<'a, str>>,
     tokens: Vec<i64>,
@@ -212,16 +191,16 @@ impl<'a> Requests<'a> {
     fn new(calls: &[&'a ExchangeCall]) -> Self {
         let mut all = Self::default();
         for (position, call) in calls.iter().enumerate() {
-            all.origins
-                .extend((0..call.exchange.claims.len()).map(|claim| Origin {
+            all.positions
+                .extend((0..call.exchange.claims.len()).map(|claim| RequestPosition {
                     call: position,
                     claim,
                 }));
         }
-        all.origins
-            .sort_by_key(|&Origin { call, claim }| &calls[call].exchange.claims[claim].queue);
+        all.positions
+            .sort_by_key(|&RequestPosition { call, claim }| &calls[call].exchange.claims[claim].queue);
 
-        for &Origin { call, claim } in &all.origins {
+        for &RequestPosition { call, claim } in &all.positions {
             let exchange = &calls[call].exchange;
             let request = &exchange.claims[claim];
             all.queues.push(request.queue.as_str());
@@ -238,6 +217,26 @@ impl<'a> Requests<'a> {
             });
         }
         all
+    }
+
+    /// Adds each claimed or dead job to the reply of the request that it belongs to.
+    fn distribute_jobs(&self, mut rows: Vec<Row>, calls: &[&ExchangeCall], replies: &mut [ExchangeReply]) {
+        rows.sort_by_cached_key(|row| [RANK, RUN_AT, ID].map(|column| row.get::<_, Option<i64>>(column)));
+        for row in &rows {
+            let request = row.get::<_, i32>(REQUEST);
+            let is_dead = request == DEAD_ROW;
+            let number: i64 = if is_dead { row.get(RANK) } else { request.into() };
+            let RequestPosition { call, claim } = self.positions[index_of(number)];
+
+            let exchange = &calls[call].exchange;
+            let queue = &exchange.claims[claim].queue;
+            let reply = &mut replies[call].claims[claim];
+            if is_dead {
+                reply.dead.push(job::read(row, FIRST_JOB_COLUMN, queue));
+            } else {
+                add_to_reply(row, queue, exchange.token, reply);
+            }
+        }
     }
 
     /// Runs [`EXCHANGE`]. It stores the new bookmarks, and returns the other rows.
@@ -273,31 +272,4 @@ impl<'a> Requests<'a> {
         }
         Ok(rows)
     }
-}
-
-/// The three kinds of claims are searched apart, because each has an index of its own.
-const CLAIMS_OF_CALL: &str = "SELECT id, crash FROM {schema}.jobs WHERE queue = $2 AND state = 'processing' \
-        AND claim_expires_at >= (SELECT {schema}.clock($1)) AND token = $3 AND worker = $4 \
-    UNION ALL SELECT id, crash FROM {schema}.jobs WHERE queue = $2 AND state = 'final_attempt' \
-        AND claim_expires_at >= (SELECT {schema}.clock($1)) AND token = $3 AND worker = $4 \
-    UNION ALL SELECT j.id, j.crash FROM {schema}.batch_claims b, {schema}.batch_jobs(b) j \
-        WHERE b.queue = $2 AND b.token = $3 AND {schema}.is_held(j, $2, $3, $4, {schema}.clock($1))";
-
-/// Returns the jobs that one call has claimed and still holds, each with its stored crash (CQ-03).
-pub(crate) async fn find_claims(
-    database: &Database,
-    queue: &Name,
-    worker: &LocalName,
-    token: i64,
-) -> Result<Vec<(i64, Option<Crash>)>, Error> {
-    let parameters = [
-        (&database.now() as _, Type::INT8),
-        (&queue.as_str() as _, Type::TEXT),
-        (&token as _, Type::INT8),
-        (&escape(worker.as_str()) as _, Type::TEXT),
-    ];
-    let rows = database.read(CLAIMS_OF_CALL, &parameters).await?;
-
-    let crash = |row: &Row| row.get::<_, Option<&str>>(1).and_then(Crash::named);
-    Ok(rows.iter().map(|row| (row.get(0), crash(row))).collect())
 }

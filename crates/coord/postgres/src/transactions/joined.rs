@@ -5,6 +5,8 @@
 //! So that any driver can run them, all statements take text and return at most one text value. Numbers are therefore
 //! passed as decimal text, bytes as hex, and lists as JSON.
 //!
+//! A consumer's name may be too long for an index. Its rows are therefore found by its [`IndexKey`].
+//!
 //! The SQL function `watch_client` makes the server end the transaction if the client's host dies, so that its locks on jobs and
 //! consumers are freed (CJ-61).
 
@@ -114,8 +116,8 @@ impl<'t> JoinedTransaction<'t> {
         Ok(self.transaction.run(&sql, parameters).await?)
     }
 
-    /// [`Database::now`] as a parameter.
-    fn now(&self) -> Option<String> {
+    /// The time of a test's clock, as a parameter. Without one, the statement reads the server's clock.
+    fn test_time(&self) -> Option<String> {
         self.database.now().map(|now| now.to_string())
     }
 
@@ -130,7 +132,7 @@ impl<'t> JoinedTransaction<'t> {
         let number = |number: i64| Some(number.to_string());
         let given = job.given_numbers(queue);
         let parameters = [
-            self.now(),
+            self.test_time(),
             Some(queue.to_string()),
             given.priority.and_then(number),
             given.max_attempts.and_then(number),
@@ -146,6 +148,20 @@ impl<'t> JoinedTransaction<'t> {
         self.query(single_row::ENQUEUE_JOINED, &parameters).await
     }
 
+    /// Stores any jobs, and returns the result of `ENQUEUE`.
+    async fn enqueue_any(
+        &mut self,
+        queue: &Name,
+        jobs: &[CheckedJob],
+        notifies: bool,
+    ) -> Result<Option<String>> {
+        let now = self.test_time();
+        let jobs = jobs_to_json(queue, jobs);
+        let notifies = notifies.to_string();
+        let parameters = [now.as_deref(), Some(queue.as_str()), Some(&jobs), Some(&notifies)];
+        self.query(ENQUEUE, &parameters).await
+    }
+
     /// Runs `PUBLISH` or `PUBLISH_AT_COMMIT`.
     async fn publish_with(
         &mut self,
@@ -153,7 +169,7 @@ impl<'t> JoinedTransaction<'t> {
         stream: &Name,
         events: &[NewEvent],
     ) -> Result<Option<String>> {
-        let now = self.now();
+        let now = self.test_time();
         let events = events_to_json(events, escape);
         let parameters = [now.as_deref(), Some(stream.as_str()), Some(&events)];
         self.query(template, &parameters).await
@@ -170,22 +186,14 @@ impl EngineEffects for JoinedTransaction<'_> {
                 _ => None,
             };
             if stored.is_none() {
-                let now = self.now();
-                let jobs = jobs_to_json(&queue, &jobs);
-                let notifies = notifies.to_string();
-                stored = self
-                    .query(
-                        ENQUEUE,
-                        &[now.as_deref(), Some(queue.as_str()), Some(&jobs), Some(&notifies)],
-                    )
-                    .await?;
+                stored = self.enqueue_any(&queue, &jobs, notifies).await?;
             }
 
-            // The last id is the transaction's, and is always removed. If the commit does not notify, `self.database`
-            // wakes the workers once the transaction has ended.
             let mut ids: Vec<i64> = from_json(stored)?;
-            if let Some(transaction) = ids.pop().filter(|_| !notifies) {
-                self.database.wake_after(transaction, channels::queue(&queue));
+            let transaction_id = ids.pop();
+            // If the commit does not notify, the handle wakes the workers once the transaction has ended.
+            if !notifies && let Some(transaction_id) = transaction_id {
+                self.database.wake_after(transaction_id, channels::queue(&queue));
             }
             Ok(ids)
         })
@@ -193,11 +201,13 @@ impl EngineEffects for JoinedTransaction<'_> {
 
     fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
         Box::pin(async move {
-            let now = self.now();
+            let now = self.test_time();
             let json = claims_to_json(&claims, escape);
             let parameters = [now.as_deref(), Some(queue.as_str()), Some(&json)];
-            let ranks: Vec<usize> = from_json(self.query(ACK, &parameters).await?)?;
-            Ok((1..=claims.len()).map(|rank| ranks.contains(&rank)).collect())
+            let valid_positions: Vec<usize> = from_json(self.query(ACK, &parameters).await?)?;
+            Ok((1..=claims.len())
+                .map(|position| valid_positions.contains(&position))
+                .collect())
         })
     }
 
@@ -212,7 +222,7 @@ impl EngineEffects for JoinedTransaction<'_> {
 
     fn schedule(&mut self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<Option<i64>>> {
         Box::pin(async move {
-            let test_time = self.now();
+            let test_time = self.test_time();
             let now = from_json(self.query(schedules::NOW, &[test_time.as_deref()]).await?)?;
             from_json(
                 self.query(schedules::STORE, &[Some(&schedule.to_json(now))])

@@ -1,6 +1,7 @@
 //! The store's own transactions, in which the caller's SQL and the effects commit together (CT-*).
 //!
-//! [`EngineEffects`] and [`EngineTransaction`] document each operation.
+//! Each effect is a statement in the open transaction. Only events of `publish_at_commit` wait in memory, and wakes
+//! follow the commit. [`EngineEffects`] and [`EngineTransaction`] document each operation.
 
 use std::{any::Any, collections::BTreeMap, future::Future, ops::RangeInclusive};
 
@@ -86,6 +87,7 @@ impl PostgresTransaction {
             return Ok(Vec::new());
         };
 
+        // `Hold` keeps the stream locked after the statement, until the transaction ends.
         let append = Append::late(now, AppendMode::Hold, [(stream, &events)].into_iter());
         let rows = self.held.query(Append::SQL, &append.parameters()).await?;
         Ok(append.offsets(&rows)?.into_iter().flatten().collect())
@@ -100,8 +102,8 @@ impl PostgresTransaction {
         Ok(())
     }
 
-    /// Appends the events that are still kept back, and commits.
-    async fn finish(self) -> Result<(), Error> {
+    /// Appends the events that are still kept back, and commits, in one round trip.
+    async fn append_and_commit(self) -> Result<(), Error> {
         let Self { held, kept_back } = self;
         if kept_back.is_empty() {
             held.commit().await?;
@@ -166,6 +168,7 @@ impl EngineEffects for PostgresTransaction {
                 .await?;
             let row = schedule.to_json(first_value(&now)?);
             let rows = this.held.query(schedules::STORE, &[(&row, Type::TEXT)]).await?;
+            // The statement also serves joined transactions, and so returns text: the next boundary, or `null`.
             Ok(first_value::<&str>(&rows)?.parse().ok())
         })
     }
@@ -216,15 +219,15 @@ impl EngineEffects for PostgresTransaction {
     ) -> BoxFuture<'_, Result<SavedOffset>> {
         self.if_open(move |this| async move {
             let consumer = ConsumerKey::new(&stream, &consumer);
-            let saving = consumer.save_parameters(&offset, &from);
-            match read_save_result(&this.held.query(SAVE_OFFSET, &saving).await?, offset)? {
+            let parameters = consumer.save_parameters(&offset, &from);
+            match read_save_result(&this.held.query(SAVE_OFFSET, &parameters).await?, offset)? {
                 // The offset is beyond the stream's newest event, but may be meant for an event that is kept back. So
                 // append those events, and try again.
                 SavedOffset::BeyondNewest(_) if this.kept_back.contains_key(&stream) => {
                     let now = this.held.now();
                     this.append_kept_back(&stream, now).await?;
                     Ok(read_save_result(
-                        &this.held.query(SAVE_OFFSET, &saving).await?,
+                        &this.held.query(SAVE_OFFSET, &parameters).await?,
                         offset,
                     )?)
                 }
@@ -255,7 +258,8 @@ impl EngineEffects for PostgresTransaction {
         self.if_open(move |this| async move {
             let parameters = [(&queue.as_str() as _, Type::TEXT), (&id as _, Type::INT8)];
             let rows = this.held.query(queues::GET, &parameters).await?;
-            Ok(rows.first().map(|row| job::read(row, 0, &queue)))
+            let first_column = 0;
+            Ok(rows.first().map(|row| job::read(row, first_column, &queue)))
         })
     }
 
@@ -311,7 +315,7 @@ impl EngineTransaction for PostgresTransaction {
         let Self { held, kept_back } = *self;
         Box::pin(async move {
             // `end_with` runs the commit in its own task, so that dropping this future does not undo it (CX-10).
-            let committed = held.end_with(|held| Self { held, kept_back }.finish());
+            let committed = held.end_with(|held| Self { held, kept_back }.append_and_commit());
             Ok(committed.await?)
         })
     }

@@ -15,7 +15,7 @@ use crate::{
         claims,
         state::{claimable, state},
     },
-    streams::{consumers::StreamCounters, event_key},
+    streams::{consumer_status::StreamCounters, event_key},
 };
 
 pub(crate) const QUEUES: &str = "SELECT id, name FROM esker_queues ORDER BY name";

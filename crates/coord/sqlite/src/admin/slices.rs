@@ -15,7 +15,8 @@ use crate::{
     Error, Savepoint, SqliteEngine,
     queues::{
         dead,
-        jobs::{find_queue, live_jobs_without_payload, move_if_dead, read_live},
+        dying::move_if_dead,
+        jobs::{find_queue, live_jobs_without_payload, read_live},
         state::{State, state},
     },
     streams::{self, event_key},

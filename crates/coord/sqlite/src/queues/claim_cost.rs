@@ -9,8 +9,8 @@ use esker_coord_api::{
 use esker_testing::thorough::scaled;
 use rusqlite::{Connection, StatementStatus};
 
-use super::{claims, dead, expired, jobs, keys, new_jobs, polls};
-use crate::{queues, schema::in_memory};
+use super::{acks, claims, dead, expired, jobs, keys, new_jobs, polls};
+use crate::schema::in_memory;
 
 const NOW: i64 = 1_000_000;
 
@@ -161,9 +161,9 @@ fn cq_08_a_job_with_a_key_ends_at_the_same_cost_however_many_wait_for_it() {
             for Claimed { job, token } in claimed {
                 let (id, worker) = (job.id, backlog.worker.clone());
                 let claim = esker_coord_api::Claim { id, worker, token };
-                queues::delete_claimed(&backlog.conn, &backlog.queue, &[claim], NOW).unwrap();
+                acks::delete_claimed(&backlog.conn, &backlog.queue, &[claim], NOW).unwrap();
             }
-            backlog.steps(&[keys::SETTLE, jobs::FEATURES_IN_USE, queues::ACK, claims::DUE])
+            backlog.steps(&[keys::SETTLE, jobs::FEATURES_IN_USE, acks::ACK, claims::DUE])
         };
         // The first use prepares the statements.
         end();
@@ -218,7 +218,7 @@ fn cq_08_a_claim_and_its_acks_run_one_statement_for_each_job_and_a_few_more() {
         claims::DUE,
         claims::CLAIM,
         jobs::FEATURES_IN_USE,
-        queues::ACK,
+        acks::ACK,
         jobs::DELETE_PAYLOAD,
     ];
 
@@ -243,7 +243,7 @@ fn cq_08_a_claim_and_its_acks_run_one_statement_for_each_job_and_a_few_more() {
             token: 1,
         })
         .collect();
-    let acked = queues::delete_claimed(&backlog.conn, &backlog.queue, &claims, NOW)
+    let acked = acks::delete_claimed(&backlog.conn, &backlog.queue, &claims, NOW)
         .unwrap()
         .acked;
     assert_eq!(acked, [true; 8]);
@@ -307,7 +307,7 @@ fn cq_03_an_expired_claim_is_valid_again_after_the_clock_is_set_back() {
         token,
     };
     let claims = [claim(7, held[0].job.id), claim(7, held[1].job.id)];
-    let acked = queues::delete_claimed(&backlog.conn, &backlog.queue, &claims, NOW)
+    let acked = acks::delete_claimed(&backlog.conn, &backlog.queue, &claims, NOW)
         .unwrap()
         .acked;
     assert_eq!(acked, [false, true]);

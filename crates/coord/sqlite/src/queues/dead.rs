@@ -9,8 +9,9 @@ use esker_coord_api::{DeathCheck, Job, Name, StepReset, channels};
 use rusqlite::{Connection, OptionalExtension, Params, params};
 
 use super::{
+    dying::move_if_dead,
     has_begun,
-    jobs::{MAX_INLINE_BYTES, find_queue, live_jobs_without_payload, move_if_dead, read_live},
+    jobs::{MAX_INLINE_BYTES, find_queue, live_jobs_without_payload, read_live},
     keys::take_key,
     state::{State, state},
 };

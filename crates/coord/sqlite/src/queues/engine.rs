@@ -9,20 +9,23 @@ use esker_coord_api::{
 use crate::{
     SqliteEngine,
     admin::rewind,
-    queues::{self, Children, claims, dead, exchange, idempotency, journal, keyed, places, polls, settings},
+    queues::{
+        self, Children, acks, claimed_jobs, claims, dead, exchange, idempotency, journal, keyed, places,
+        polls, settings,
+    },
     workflows::repair,
 };
 
 impl QueueEngine for SqliteEngine {
     fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
         if queues::large_writes::is_large_ack(&claims) {
-            return self.write_alone_at(move |tx, now| queues::ack(tx, &queue, &claims, now));
+            return self.write_alone_at(move |tx, now| acks::ack(tx, &queue, &claims, now));
         }
-        self.write_at(move |tx, now| queues::ack(tx, &queue, &claims, now))
+        self.write_at(move |tx, now| acks::ack(tx, &queue, &claims, now))
     }
 
     fn heartbeat(&self, queue: Name, claim: Claim, extend: i64) -> BoxFuture<'_, Result<bool>> {
-        self.write_at(move |tx, now| queues::heartbeat(tx, &queue, &claim, extend, now))
+        self.write_at(move |tx, now| claimed_jobs::heartbeat(tx, &queue, &claim, extend, now))
     }
 
     fn cancel(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
@@ -141,15 +144,15 @@ impl QueueEngine for SqliteEngine {
         end: ClaimEnd,
         crash: Option<Crash>,
     ) -> BoxFuture<'_, Result<Option<JobState>>> {
-        self.write_at(move |tx, now| queues::end_claim(tx, &queue, &claim, end, crash, now))
+        self.write_at(move |tx, now| claimed_jobs::end_claim(tx, &queue, &claim, end, crash, now))
     }
 
     fn set_attempts(&self, queue: Name, claim: Claim, attempts: i64) -> BoxFuture<'_, Result<()>> {
-        self.write_at(move |tx, now| queues::set_attempts(tx, &queue, &claim, attempts, now))
+        self.write_at(move |tx, now| claimed_jobs::set_attempts(tx, &queue, &claim, attempts, now))
     }
 
     fn add_options(&self, queue: Name, claim: Claim, options: JobExtras) -> BoxFuture<'_, Result<()>> {
-        self.write_at(move |tx, now| queues::add_options(tx, &queue, &claim, &options, now))
+        self.write_at(move |tx, now| claimed_jobs::add_options(tx, &queue, &claim, &options, now))
     }
 
     fn was_cancelled(&self, claim: Claim) -> BoxFuture<'_, Result<bool>> {

@@ -56,7 +56,7 @@ fn write(
 ) -> Result<ExchangeReply, Error> {
     let mut reply = ExchangeReply::default();
     for (queue, claims) in exchange.acks_by_queue() {
-        reply.acked.extend(queues::ack(tx, queue, &claims, now)?);
+        reply.acked.extend(queues::acks::ack(tx, queue, &claims, now)?);
     }
 
     for request in &exchange.claims {

@@ -8,7 +8,8 @@ use esker_coord_api::{
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{
-    jobs::{self, live_jobs_without_payload, read_crash, read_live},
+    dying::move_if_dead,
+    jobs::{live_jobs_without_payload, read_crash, read_live},
     settings,
     state::{State, state, unclaimed},
 };
@@ -78,7 +79,7 @@ pub(super) fn expire(
                 && settings::gate(conn, queue)?.settings.isolate
             {
                 conn.prepare_cached(SPARE)?.execute([job.id])?;
-            } else if let Some(error) = jobs::move_if_dead(conn, queue, &job, now, DeathCheck::AtClaim)? {
+            } else if let Some(error) = move_if_dead(conn, queue, &job, now, DeathCheck::AtClaim)? {
                 dead.push(as_dead(job, error, now));
                 continue;
             }
@@ -94,7 +95,7 @@ pub(super) fn expire(
     }
 
     for (job, _) in select(conn, EXPIRED_JOBS, params![queue, now, expired_limit()], name)? {
-        if let Some(error) = jobs::move_if_dead(conn, queue, &job, now, DeathCheck::AtClaim)? {
+        if let Some(error) = move_if_dead(conn, queue, &job, now, DeathCheck::AtClaim)? {
             dead.push(as_dead(job, error, now));
         }
     }

@@ -53,7 +53,7 @@ pub(crate) fn take(
 }
 
 /// Deletes the job of a valid claim, and starts the time for which its key is remembered. `claim` has the
-/// parameters of [`crate::queues::ACK`]. Returns whether the claim was valid.
+/// parameters of [`crate::queues::acks::ACK`]. Returns whether the claim was valid.
 pub(crate) fn ack(conn: &Connection, claim: &[&dyn ToSql]) -> rusqlite::Result<bool> {
     let is_deleted = conn.prepare_cached(ACK)?.execute(claim)? > 0;
     if is_deleted {

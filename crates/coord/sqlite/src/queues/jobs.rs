@@ -1,15 +1,12 @@
-//! The rows of jobs: reading them, and moving them from the live to the dead ones.
+//! Finds and reads the rows of live and dead jobs.
 //!
-//! The column `in_journal` says that the job's changes are recorded in its queue's journal.
+//! `select_live!` and `dead_jobs!` list the columns, and the `read_` functions take them by position. The first 13 are
+//! the same in both. They are macros, so that other modules can build constant statements from them.
 
-use esker_coord_api::{
-    Claim, Crash, DeathCheck, Job, JobState, LocalName, Name, Payload, QueueOptions, death_reason,
-    is_claimable, last_attempt_error, last_error,
-};
+use esker_coord_api::{Claim, Crash, Job, JobState, LocalName, Name, Payload, QueueOptions, is_claimable};
 use rusqlite::{Connection, OptionalExtension, Row, params, types::Type};
 
-use super::{keys::leave_keys, state::State};
-use crate::workflows::steps;
+use super::state::State;
 
 /// The size in bytes up to which a payload is kept in its job's row.
 pub(crate) const MAX_INLINE_BYTES: usize = 1024;
@@ -35,8 +32,7 @@ macro_rules! live_jobs_without_payload {
     };
 }
 
-/// The column list of the two macros above. `read_live`, `read_crash` and `read_shared_columns` read the columns by
-/// position.
+/// The column list of the two macros above.
 macro_rules! select_live {
     ($payload:expr, $($rest:tt)+) => {
         concat!(
@@ -95,18 +91,6 @@ pub(crate) const CLAIMED: &str = live_jobs_without_payload!(
     "WHERE id = ?1 AND queue_id = ?2 AND token = ?3 AND worker = ?4 AND claim_expires_at >= ?5"
 );
 pub(crate) const DEAD: &str = dead_jobs!("WHERE id = ?1 AND queue_id = ?2");
-/// Copies a live job, with its keys and payload, to `esker_dead_jobs`.
-pub(crate) const INSERT_DEAD: &str = concat!(
-    "INSERT INTO esker_dead_jobs (id, queue_id, priority, run_at, attempts, max_attempts, visibility_timeout_s, \
-     backoff_base_s, dead_letter_retention_s, created_at, expires_at, boundary, last_error, died_at, delete_at, \
-     serial_key, serial_limit, tenant, unique_key, key_until_done, in_journal, options, holds_key, payload) \
-     SELECT id, esker_jobs.queue_id, priority, esker_jobs.run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s, \
-     dead_letter_retention_s, created_at, expires_at, boundary, ?2, ?3, ?4, \
-     serial_key, serial_limit, tenant, ifnull(unique_key, former_key), key_until_done, in_journal, options, \
-     nullif(serial_key IS NOT NULL AND serial_limit = 1 AND ifnull(expires_at > ?3, true), false), ",
-    live_payload!(),
-    " FROM esker_jobs LEFT JOIN esker_job_keys ON job_id = id WHERE id = ?1"
-);
 
 /// The id of a queue, if it has ever had a job or settings.
 pub(crate) fn find_queue(conn: &Connection, queue: &Name) -> rusqlite::Result<Option<i64>> {
@@ -117,8 +101,8 @@ pub(crate) fn find_queue(conn: &Connection, queue: &Name) -> rusqlite::Result<Op
 
 /// The id of a queue, which need not exist yet.
 pub(crate) fn find_or_add_queue(conn: &Connection, queue: &Name) -> rusqlite::Result<i64> {
-    if let Some(queue) = find_queue(conn, queue)? {
-        return Ok(queue);
+    if let Some(id) = find_queue(conn, queue)? {
+        return Ok(id);
     }
     conn.prepare_cached(ADD_QUEUE)?.execute([queue.as_str()])?;
     Ok(conn.last_insert_rowid())
@@ -148,45 +132,6 @@ pub(crate) fn features_in_use(conn: &Connection) -> rusqlite::Result<FeaturesInU
     })
 }
 
-/// Moves a live job to the dead ones (CQ-05).
-pub(crate) fn move_to_dead(
-    conn: &Connection,
-    queue: i64,
-    job: &Job,
-    error: &str,
-    now: i64,
-) -> rusqlite::Result<()> {
-    let delete_at = job
-        .options
-        .dead_letter_retention_s
-        .map(|retention| now.saturating_add(retention));
-    conn.prepare_cached(INSERT_DEAD)?
-        .execute(params![job.id, error, now, delete_at])?;
-    conn.prepare_cached(DELETE)?.execute([job.id, queue])?;
-    conn.prepare_cached(DELETE_PAYLOAD)?.execute([job.id])?;
-    leave_keys(conn, queue, job.id)?;
-    steps::end(conn, job.id, "dead", now)
-}
-
-/// Moves a live job to the dead ones if it has expired or has used its last attempt. If it did, returns the job's error.
-pub(crate) fn move_if_dead(
-    conn: &Connection,
-    queue: i64,
-    job: &Job,
-    now: i64,
-    check: DeathCheck,
-) -> rusqlite::Result<Option<String>> {
-    let error = match death_reason(job, now, check) {
-        None => return Ok(None),
-        // Keep the error of the last attempt in the message.
-        Some(last_error::MAX_ATTEMPTS) => last_attempt_error(None, job.last_error.clone()),
-        Some(error) => error.to_owned(),
-    };
-
-    move_to_dead(conn, queue, job, &error, now)?;
-    Ok(Some(error))
-}
-
 /// The state of a claimed job: `Processing` if it could be claimed again after its deadline, and otherwise
 /// `FinalAttempt`.
 pub(crate) fn claimed_state(job: &Job) -> State {
@@ -202,52 +147,45 @@ pub(crate) fn claimed_state(job: &Job) -> State {
 /// A live job of the queue.
 pub(crate) fn find_live(
     conn: &Connection,
-    queue: i64,
-    name: &Name,
+    queue_id: i64,
+    queue: &Name,
     id: i64,
 ) -> rusqlite::Result<Option<Job>> {
     conn.prepare_cached(LIVE)?
-        .query_one([id, queue], |row| read_live(row, name))
+        .query_one([id, queue_id], |row| read_live(row, queue))
         .optional()
 }
 
 /// A dead job of the queue.
 pub(crate) fn find_dead(
     conn: &Connection,
-    queue: i64,
-    name: &Name,
+    queue_id: i64,
+    queue: &Name,
     id: i64,
 ) -> rusqlite::Result<Option<Job>> {
     conn.prepare_cached(DEAD)?
-        .query_one([id, queue], |row| read_dead(row, name))
+        .query_one([id, queue_id], |row| read_dead(row, queue))
         .optional()
 }
 
 /// The job of a claim that has not expired (CQ-03).
 pub(crate) fn find_claimed(
     conn: &Connection,
-    queue: i64,
-    name: &Name,
+    queue_id: i64,
+    queue: &Name,
     claim: &Claim,
     now: i64,
 ) -> rusqlite::Result<Option<Job>> {
-    let claim = params![claim.id, queue, claim.token, claim.worker.as_str(), now];
+    let claim = params![claim.id, queue_id, claim.token, claim.worker.as_str(), now];
     conn.prepare_cached(CLAIMED)?
-        .query_one(claim, |row| read_live(row, name))
+        .query_one(claim, |row| read_live(row, queue))
         .optional()
 }
 
 /// Reads a row of `live_jobs!` or `live_jobs_without_payload!`.
 pub(crate) fn read_live(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
     let worker: Option<String> = row.get(13)?;
-    let keys = row
-        .get_ref(18)?
-        .as_str_or_null()?
-        .map(serde_json::from_str)
-        .transpose();
-    let (tenant, serial_key, unique_key) = keys
-        .map_err(|error| rusqlite::Error::FromSqlConversionFailure(18, Type::Text, error.into()))?
-        .unwrap_or_default();
+    let (tenant, serial_key, unique_key) = read_keys(row)?.unwrap_or_default();
     Ok(Job {
         tenant,
         serial_key,
@@ -262,6 +200,18 @@ pub(crate) fn read_live(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
         trace_context: row.get(16)?,
         ..read_shared_columns(row, queue)?
     })
+}
+
+/// A job's tenant, serial key and unique key.
+type JobKeys = (Option<String>, Option<String>, Option<String>);
+
+/// Reads the JSON array of keys in a row for `read_live`. It is null for a job without any.
+fn read_keys(row: &Row<'_>) -> rusqlite::Result<Option<JobKeys>> {
+    const COLUMN: usize = 18;
+    let json = row.get_ref(COLUMN)?.as_str_or_null()?;
+    json.map(serde_json::from_str)
+        .transpose()
+        .map_err(|error| rusqlite::Error::FromSqlConversionFailure(COLUMN, Type::Text, error.into()))
 }
 
 /// Reads the crash that has ended the job's previous attempt, if any, from a row for `read_live`.
@@ -280,6 +230,7 @@ pub(crate) fn read_dead(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
     })
 }
 
+/// The size of a job's payload, or 0 if the job could not be read.
 pub(crate) fn payload_bytes(job: &rusqlite::Result<Job>) -> usize {
     job.as_ref().map_or(0, |job| job.payload.as_bytes().len())
 }

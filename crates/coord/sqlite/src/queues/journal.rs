@@ -6,7 +6,7 @@
 use esker_coord_api::{Budget, Claim, Name, Payload, StreamEvent};
 use rusqlite::{Connection, params};
 
-use super::{jobs::find_or_add_queue, with_claimed};
+use super::{claimed_jobs::with_claimed, jobs::find_or_add_queue};
 use crate::{Error, Savepoint, streams::MAX_OFFSET};
 
 const TRIGGERS: &str = crate::SCHEMA.optional_triggers;

@@ -6,7 +6,9 @@ use super::in_memory;
 use crate::{
     admin::{details, inspect, slices},
     locks,
-    queues::{self, claims, dead, expired, jobs, new_jobs, places, polls, settings},
+    queues::{
+        self, acks, claimed_jobs, claims, dead, dying, expired, jobs, new_jobs, places, polls, settings,
+    },
     schedules, streams,
     worker::maintenance,
 };
@@ -99,15 +101,15 @@ fn cq_08_each_statement_of_a_claim_is_one_search_of_its_key() {
              (queue_id=? AND state=? AND expires_at<?)"
                 .into(),
         ),
-        (queues::ACK, job.into()),
-        (queues::MAKE_PENDING, job.into()),
-        (queues::EXTEND, job.into()),
+        (acks::ACK, job.into()),
+        (claimed_jobs::MAKE_PENDING, job.into()),
+        (claimed_jobs::EXTEND, job.into()),
         (jobs::DELETE, job.into()),
         (jobs::DELETE_PAYLOAD, payload_of_job.into()),
         (jobs::LIVE, format!("{job}; {payload_and_keys}")),
         (jobs::CLAIMED, format!("{job}; {key_of_job}")),
         (
-            jobs::INSERT_DEAD,
+            dying::INSERT_DEAD,
             format!("{job}; SEARCH esker_job_keys USING INTEGER PRIMARY KEY (rowid=?) LEFT-JOIN; {payload}"),
         ),
         // The table has one row.

@@ -8,7 +8,7 @@ use esker_coord_api::{
     StreamInspection,
 };
 
-use super::consumers;
+use super::{consumer_status, consumers};
 use crate::{SqliteEngine, admin::inspect, streams};
 
 /// The aggregate makes the statement return a row, with 0, even if the stream does not exist.
@@ -94,6 +94,8 @@ impl StreamEngine for SqliteEngine {
         query: ConsumerQuery,
         limit: u32,
     ) -> BoxFuture<'_, Result<Vec<ConsumerStatus>>> {
-        self.read_at(move |snapshot, now| consumers::statuses(snapshot.connection(), &query, limit, now))
+        self.read_at(move |snapshot, now| {
+            consumer_status::statuses(snapshot.connection(), &query, limit, now)
+        })
     }
 }

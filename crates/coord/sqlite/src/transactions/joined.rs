@@ -116,6 +116,11 @@ pub(crate) struct JoinedTransaction<'t> {
     transaction: Box<dyn ForeignTransaction + 't>,
 }
 
+struct StreamHead {
+    id: i64,
+    newest_offset: i64,
+}
+
 impl<'t> JoinedTransaction<'t> {
     pub(crate) fn new(
         database: Database,
@@ -144,10 +149,16 @@ impl<'t> JoinedTransaction<'t> {
         self.query(sql, &[name, value, &now]).await.map(drop)
     }
 
-    /// The id and the newest offset of a stream, if it exists.
-    async fn stream(&mut self, stream: &Name) -> Result<Option<(i64, i64)>> {
-        let found = self.query(STREAM, &[stream.as_str()]).await?;
-        found.map(|found| from_json(Some(found))).transpose()
+    async fn take_write_lock(&mut self) -> Result<()> {
+        self.query(LOCK, &[]).await.map(drop)
+    }
+
+    async fn find_stream(&mut self, stream: &Name) -> Result<Option<StreamHead>> {
+        let Some(found) = self.query(STREAM, &[stream.as_str()]).await? else {
+            return Ok(None);
+        };
+        let (id, newest_offset) = from_json(Some(found))?;
+        Ok(Some(StreamHead { id, newest_offset }))
     }
 
     async fn saved_offset(&mut self, stream: &Name, consumer: &LocalName) -> Result<i64> {
@@ -159,10 +170,9 @@ impl<'t> JoinedTransaction<'t> {
 }
 
 /// Returns the `count` consecutive ids or offsets that end with `last`.
-async fn consecutive_up_to(count: usize, last: impl Future<Output = Result<i64>>) -> Result<Vec<i64>> {
+fn consecutive_up_to(count: usize, last: i64) -> RangeInclusive<i64> {
     let count = i64::try_from(count).unwrap_or(i64::MAX);
-    let last = last.await?;
-    Ok((last - count + 1..=last).collect())
+    last - count + 1..=last
 }
 
 impl EngineEffects for JoinedTransaction<'_> {
@@ -178,8 +188,8 @@ impl EngineEffects for JoinedTransaction<'_> {
             for part in parts {
                 let json = jobs_to_json(&queue, part);
                 self.execute_with_time(ENQUEUE, queue.as_str(), &json).await?;
-                let last = async { from_json(self.query(NEWEST_JOB, &[]).await?) };
-                ids.extend(consecutive_up_to(part.len(), last).await?);
+                let last = from_json(self.query(NEWEST_JOB, &[]).await?)?;
+                ids.extend(consecutive_up_to(part.len(), last));
             }
             Ok(ids)
         })
@@ -201,15 +211,18 @@ impl EngineEffects for JoinedTransaction<'_> {
     fn cancel(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
         Box::pin(async move {
             let [id, now] = [id, self.clock.now()].map(|number| number.to_string());
-            self.query(CANCEL, &[&id, queue.as_str(), "0", &now]).await?;
+            let keeps_children = "0";
+            self.query(CANCEL, &[&id, queue.as_str(), keeps_children, &now])
+                .await?;
             from_json(self.query(CANCELLED, &[]).await?)
         })
     }
 
     fn schedule(&mut self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<Option<i64>>> {
         Box::pin(async move {
-            self.query(LOCK, &[]).await?;
+            self.take_write_lock().await?;
             let row = schedule.to_json(self.clock.now());
+            // The name is in use by a schedule that this one may not replace.
             if self.query(schedules::IS_TAKEN, &[&row]).await?.is_some() {
                 return Ok(None);
             }
@@ -227,8 +240,11 @@ impl EngineEffects for JoinedTransaction<'_> {
             // The closure would escape an event's key, which SQLite does not need.
             let json = events_to_json(&events, |text| text.into());
             self.execute_with_time(PUBLISH, stream.as_str(), &json).await?;
-            let last = async { Ok(self.stream(&stream).await?.map_or(0, |(_, newest)| newest)) };
-            consecutive_up_to(events.len(), last).await
+            let last = self
+                .find_stream(&stream)
+                .await?
+                .map_or(0, |head| head.newest_offset);
+            Ok(consecutive_up_to(events.len(), last).collect())
         })
     }
 
@@ -253,14 +269,14 @@ impl EngineEffects for JoinedTransaction<'_> {
         from: RangeInclusive<i64>,
     ) -> BoxFuture<'_, Result<SavedOffset>> {
         Box::pin(async move {
-            self.query(LOCK, &[]).await?;
-            let found = self.stream(&stream).await?;
-            let newest = found.map_or(0, |(_, newest)| newest);
+            self.take_write_lock().await?;
+            let found = self.find_stream(&stream).await?;
+            let newest = found.as_ref().map_or(0, |head| head.newest_offset);
             if offset > newest {
                 return Ok(SavedOffset::BeyondNewest(newest));
             }
 
-            let Some((id, _)) = found else {
+            let Some(StreamHead { id, .. }) = found else {
                 // A consumer can begin before the first event.
                 self.query(BEGIN_CONSUMER, &[stream.as_str(), consumer.as_str()])
                     .await?;
@@ -277,7 +293,7 @@ impl EngineEffects for JoinedTransaction<'_> {
 
     fn get_offset(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>> {
         Box::pin(async move {
-            self.query(LOCK, &[]).await?;
+            self.take_write_lock().await?;
             self.saved_offset(&stream, &consumer).await
         })
     }
@@ -294,8 +310,8 @@ impl EngineEffects for JoinedTransaction<'_> {
     fn get_job(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
         Box::pin(async move {
             let id = id.to_string();
-            for table in [LIVE_JOB, DEAD_JOB] {
-                let Some(found) = self.query(table, &[&id, queue.as_str()]).await? else {
+            for sql in [LIVE_JOB, DEAD_JOB] {
+                let Some(found) = self.query(sql, &[&id, queue.as_str()]).await? else {
                     continue;
                 };
                 let mut stored: StoredJob = from_json(Some(found))?;
@@ -318,7 +334,7 @@ impl EngineEffects for JoinedTransaction<'_> {
                 ReadFrom::After(offset) => offset,
                 ReadFrom::Saved(consumer) => self.get_offset(stream.clone(), consumer).await?,
             };
-            let Some((id, _)) = self.stream(&stream).await? else {
+            let Some(StreamHead { id, .. }) = self.find_stream(&stream).await? else {
                 return Ok(Vec::new());
             };
 

@@ -77,9 +77,9 @@ impl EngineEffects for SqliteTransaction {
 
     fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
         if queues::large_writes::is_large_ack(&claims) {
-            return self.write_large_at(move |tx, now| queues::ack(tx, &queue, &claims, now));
+            return self.write_large_at(move |tx, now| queues::acks::ack(tx, &queue, &claims, now));
         }
-        self.write_at(move |tx, now| queues::ack(tx, &queue, &claims, now))
+        self.write_at(move |tx, now| queues::acks::ack(tx, &queue, &claims, now))
     }
 
     fn cancel(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {

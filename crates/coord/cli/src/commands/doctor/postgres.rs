@@ -1,14 +1,13 @@
 //! The checks of `doctor` for the PostgreSQL settings that Esker's guarantees and speed depend on (RELAY-78).
 //!
 //! [`ServerState`] has the facts about a server, and each of its methods here turns some of them into one finding.
+//! `text` and `number` look a fact up by name: a setting of the server, or a figure that `server_state.rs` has queried.
 //! The checks serve both an app's job database and the store of a Nostr relay, which also has tables of events.
 
+mod replicas;
 mod server_state;
 
-use std::time::Duration;
-
 use esker_db_postgres::{Error, MIGRATE_ADVICE, WakeMode, grant_advice, tokio_postgres::error::SqlState};
-use tokio::time::timeout;
 
 use self::server_state::ServerState;
 use super::{Check, Finding, Status, clock, locked_jobs::LOCKED_JOBS};
@@ -24,81 +23,63 @@ const CONNECTIONS: Check = Check("connections");
 const WAKES: Check = Check("notifications");
 const FAIL_OVER: Check = Check("fail-over");
 const CLOCK: Check = Check("database clock");
-const REPLICA: Check = Check("read replica");
+
+/// In the order of [`ServerState::findings`], after `STORE`.
+const CHECKS_OF_OPEN_STORE: [Check; 10] = [
+    DURABILITY,
+    VACUUM,
+    VACUUM_RIGHTS,
+    SNAPSHOTS,
+    LOCKED_JOBS,
+    SIZING,
+    CONNECTIONS,
+    WAKES,
+    FAIL_OVER,
+    CLOCK,
+];
 
 const NO_CONNECTION_LEFT: &str = "no connection is free: lower `pool_size` in the URLs of the other \
     processes, or raise the role's `CONNECTION LIMIT` or the server's `max_connections`";
-
-/// A frozen standby accepts connections, and would delay the report by two operation timeouts.
-const REPLICA_TIMEOUT: Duration = Duration::from_secs(15);
 
 const GIB: u64 = 1 << 30;
 
 /// Checks a primary and its standbys. `start_command` starts the relay, if there is one.
 pub async fn check(url: &str, read_urls: &[String], start_command: Option<&str>) -> Vec<Finding> {
     let primary = ServerState::read(url).await;
-
-    // The list may name all servers, so that it stays right after a fail-over. The primary is then no mistake.
-    let listed_primary = primary.as_ref().ok().filter(|_| read_urls.len() > 1);
-    let mut replicas = Vec::new();
-    for (number, url) in (1..).zip(read_urls) {
-        let server = timeout(REPLICA_TIMEOUT, ServerState::read(url)).await;
-        replicas.push(replica(number, server.ok(), listed_primary));
-    }
+    let replicas = replicas::check(read_urls, primary.as_ref().ok()).await;
 
     let mut findings = match primary {
-        Ok(server) => vec![
-            server.store(),
-            server.durability(),
-            server.vacuum(),
-            server.vacuum_rights(),
-            server.snapshots(),
-            server.locked_jobs.clone(),
-            server.sizing(),
-            server.connections(),
-            server.wakes(),
-            server.fail_over(),
-            clock::compare(CLOCK, server.skew, "PostgreSQL")
-                .unwrap_or_else(|| CLOCK.ok("it agrees with this machine's")),
-        ],
+        Ok(server) => server.findings(),
         Err(error) => {
-            let store = match error {
-                Error::NoSchema(schema) => {
-                    let remedy = match start_command {
-                        Some(start) if !url.contains("migrate=false") => format!("`{start}` creates it"),
-                        _ => MIGRATE_ADVICE.to_owned(),
-                    };
-                    let found = format!("there is no store in the schema {schema} of this database");
-                    STORE.warning(found).remedy(remedy)
-                }
-                _ if error.to_string().contains(SqlState::TOO_MANY_CONNECTIONS.code()) => {
-                    STORE.problem(error.to_string()).remedy(NO_CONNECTION_LEFT)
-                }
-                _ => STORE.problem(error.to_string()).remedy(
-                    "check `store` with `psql`, without Esker's own parameters such as `schema` and \
-                     `pool_size`; if the service has variables such as PGPASSWORD in /etc/esker.env, set \
-                     them here too",
-                ),
-            };
-
-            let rest = [
-                DURABILITY,
-                VACUUM,
-                VACUUM_RIGHTS,
-                SNAPSHOTS,
-                LOCKED_JOBS,
-                SIZING,
-                CONNECTIONS,
-                WAKES,
-                FAIL_OVER,
-                CLOCK,
-            ];
-            let rest = rest.map(|check| check.skipped("the store could not be opened"));
-            std::iter::once(store).chain(rest).collect()
+            let skipped = CHECKS_OF_OPEN_STORE.map(|check| check.skipped("the store could not be opened"));
+            std::iter::once(cannot_open(error, url, start_command))
+                .chain(skipped)
+                .collect()
         }
     };
     findings.extend(replicas);
     findings
+}
+
+fn cannot_open(error: Error, url: &str, start_command: Option<&str>) -> Finding {
+    match error {
+        Error::NoSchema(schema) => {
+            let remedy = match start_command {
+                Some(start) if !url.contains("migrate=false") => format!("`{start}` creates it"),
+                _ => MIGRATE_ADVICE.to_owned(),
+            };
+            let found = format!("there is no store in the schema {schema} of this database");
+            STORE.warning(found).remedy(remedy)
+        }
+        _ if error.to_string().contains(SqlState::TOO_MANY_CONNECTIONS.code()) => {
+            STORE.problem(error.to_string()).remedy(NO_CONNECTION_LEFT)
+        }
+        _ => STORE.problem(error.to_string()).remedy(
+            "check `store` with `psql`, without Esker's own parameters such as `schema` and \
+             `pool_size`; if the service has variables such as PGPASSWORD in /etc/esker.env, set \
+             them here too",
+        ),
+    }
 }
 
 /// Returns the remedy for a job database whose tables could not be read.
@@ -114,38 +95,24 @@ pub(super) async fn remedy_for_unreadable(url: &str, error: &str) -> String {
     "check the URL in --store or ESKER_STORE; its database and its role must exist".to_owned()
 }
 
-/// Checks one entry of `postgres.read_urls`. `server` is `None` if it has not answered in time.
-fn replica(
-    number: usize,
-    server: Option<Result<ServerState, Error>>,
-    listed_primary: Option<&ServerState>,
-) -> Finding {
-    const START_IT: &str = "start the standby, or remove the entry";
-    let name = format!("entry {number} of `postgres.read_urls`");
-    let Some(server) = server else {
-        return REPLICA
-            .warning(format!("{name} has not answered for {REPLICA_TIMEOUT:?}"))
-            .remedy(START_IT);
-    };
-
-    match server {
-        Err(error) => REPLICA.warning(format!("{name}: {error}")).remedy(START_IT),
-        Ok(server)
-            if listed_primary.is_some_and(|primary| primary.text("started") == server.text("started")) =>
-        {
-            REPLICA.ok(format!("{name} is the primary, and is used once it is a standby"))
-        }
-        Ok(server) if !server.is_standby => REPLICA
-            .warning(format!("{name} is not a standby"))
-            .remedy("remove the entry"),
-        Ok(server) if server.is_off("hot_standby_feedback") => REPLICA
-            .warning(format!("{name} may cancel long queries"))
-            .remedy(server.advice_to_turn_on("hot_standby_feedback")),
-        Ok(_) => REPLICA.ok(format!("{name} is a standby, with `hot_standby_feedback` on")),
-    }
-}
-
 impl ServerState {
+    fn findings(&self) -> Vec<Finding> {
+        vec![
+            self.store(),
+            self.durability(),
+            self.vacuum(),
+            self.vacuum_rights(),
+            self.snapshots(),
+            self.locked_jobs.clone(),
+            self.sizing(),
+            self.connections(),
+            self.wakes(),
+            self.fail_over(),
+            clock::compare(CLOCK, self.skew, "PostgreSQL")
+                .unwrap_or_else(|| CLOCK.ok("it agrees with this machine's")),
+        ]
+    }
+
     fn store(&self) -> Finding {
         if self.is_standby || self.text("default_transaction_read_only") == "on" {
             return STORE.problem("the server is a standby, or read-only").remedy(
@@ -331,6 +298,8 @@ impl ServerState {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     fn sizing(index_bytes: u64, [buffers, log, seconds]: [u64; 3]) -> Finding {

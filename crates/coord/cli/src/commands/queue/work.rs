@@ -54,7 +54,7 @@ pub(super) struct Work {
     #[arg(long, value_name = "N", default_value_t = 1)]
     concurrency: usize,
     /// The time after which a program is stopped, and its job retried
-    #[arg(long, value_name = "DURATION", value_parser = timeout)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
     timeout: Option<u64>,
     /// The time from SIGTERM to SIGKILL
     #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<u64>, default_value_t = WorkOptions::default().grace.as_secs())]
@@ -73,7 +73,7 @@ pub(super) struct Work {
     exec: Vec<OsString>,
 }
 
-fn timeout(text: &str) -> Result<u64, &'static str> {
+fn parse_timeout(text: &str) -> Result<u64, &'static str> {
     match parse_seconds(text)? {
         0 => Err("the timeout must be at least 1s"),
         seconds => Ok(seconds),
@@ -100,7 +100,8 @@ pub(super) async fn run(context: &Context, args: Work) -> anyhow::Result<Exit> {
 
 /// The reason why a program is ended before it exits.
 #[derive(PartialEq)]
-enum StopCause {
+enum EndCause {
+    /// The worker is stopping, and the time of `--drain` is over.
     Drained,
     Cancelled,
     TimedOut,
@@ -189,22 +190,10 @@ impl ExecWorker {
 
         // This handler times the program itself. With the worker's own timeout (`set_timeout`), the job's error would
         // lack the program's standard error.
-        let limit = self.args.timeout.map_or(Duration::MAX, Duration::from_secs);
         if self.args.timeout.is_some() {
             // The flag replaces the timeout of an outbox's delivery.
             job.set_timeout(Duration::MAX);
         }
-        let stop_and_drain = async {
-            job.stopping().cancelled().await;
-            sleep(Duration::from_secs(self.args.drain)).await;
-        };
-        let must_stop = async {
-            tokio::select! {
-                () = stop_and_drain => StopCause::Drained,
-                () = job.cancellation().cancelled() => StopCause::Cancelled,
-                () = sleep(limit) => StopCause::TimedOut,
-            }
-        };
 
         let exchange = Exchange {
             input: job.payload.as_bytes(),
@@ -212,19 +201,33 @@ impl ExecWorker {
             grace: Duration::from_secs(self.args.grace),
             ..Exchange::default()
         };
-        let finished = program.finish(exchange, must_stop).await?;
+        let finished = program.finish(exchange, self.until_must_end(job)).await?;
         let errors = finished.errors;
-        if finished.stopped == Some(StopCause::TimedOut) {
+        if finished.stopped == Some(EndCause::TimedOut) {
             let colon = if errors.is_empty() { "" } else { ": " };
             return Err(JobError::retry(format!("timed out{colon}{errors}")));
         }
 
-        // During a stop, a failure only releases the job, because the stop may have caused it. While it drains, the
-        // failure counts if the program was not stopped and has an exit code, which means that no signal killed it.
-        let has_finished =
-            self.args.drain > 0 && finished.stopped.is_none() && finished.status.code().is_some();
-        let is_interrupted = job.stopping().is_cancelled() && !has_finished;
+        // During a stop, a failure only releases the job, because the stop may have caused it. It does count if the
+        // program has failed by itself while it was allowed to drain. A program that a signal killed has no exit code.
+        let has_exited_by_itself = finished.stopped.is_none() && finished.status.code().is_some();
+        let has_drained = self.args.drain > 0 && has_exited_by_itself;
+        let is_interrupted = job.stopping().is_cancelled() && !has_drained;
         verdict(job, finished.status, &errors, is_interrupted)
+    }
+
+    /// Resolves when the job's program must be ended.
+    async fn until_must_end(&self, job: &Attempt) -> EndCause {
+        let limit = self.args.timeout.map_or(Duration::MAX, Duration::from_secs);
+        let stop_and_drain = async {
+            job.stopping().cancelled().await;
+            sleep(Duration::from_secs(self.args.drain)).await;
+        };
+        tokio::select! {
+            () = stop_and_drain => EndCause::Drained,
+            () = job.cancellation().cancelled() => EndCause::Cancelled,
+            () = sleep(limit) => EndCause::TimedOut,
+        }
     }
 
     /// Starts the program with the job's id, attempt number and claim token in its environment.
