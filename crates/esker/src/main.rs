@@ -8,6 +8,8 @@
 //! - *The package* is Esker's system package, and *the service* is its systemd unit, which runs the relay as a user of
 //!   its own ([`package`]).
 //! - A process serves a *main* relay, and another one for each `[[host]]` ([`hosts`]).
+//! - A command opens the store with an `Access`: `Read`, `Inspect` (which may take locks and save positions), `Change`,
+//!   `Create`, or `Announce` (which creates it and says so).
 //! - A `Relay` is not a server: it is the open components of a store, with the configured rules.
 //! - A `Finding` is one line of the relay's *health report*, or of `esker doctor`.
 //!

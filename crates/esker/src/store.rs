@@ -149,8 +149,7 @@ pub(crate) async fn open_at(
 
     // A command that only reads, or only changes existing events, must not add the tables of events to a job
     // database. It gets an empty event store in memory instead.
-    let only_reads = matches!(access, Access::Read | Access::Inspect);
-    let adds_no_events = only_reads || (purpose, access) == (Purpose::Events, Access::Change);
+    let adds_no_events = only_reads(access) || (purpose, access) == (Purpose::Events, Access::Change);
     if purpose.needs_events()
         && adds_no_events
         && let Some(jobs) = JobDatabase::find(config, location).await?
@@ -171,24 +170,42 @@ pub(crate) async fn open_at(
         }
     }
 
-    if let Some(events) = store.events.take_if(|_| config.search.enabled) {
-        let budget = options::events(config, purpose).query_budget;
-        let mut folder = search_folder(config, location);
-        if only_reads && is_backup(location) {
-            // A backup must not use the live store's index.
-            // Without a temporary folder, the index is kept in memory.
-            store.temporary_index = tempfile::tempdir().ok();
-            folder = store
-                .temporary_index
-                .as_ref()
-                .map(|parent| parent.path().join("search"));
-        }
-        service::step("verifying the search index");
-        // A relay opens the index at once. Another command opens it with its first search.
-        let serves = purpose == Purpose::Serving;
-        store.events = Some(internal::with_search(events, folder, budget, serves).await?);
+    if config.search.enabled {
+        add_search(&mut store, config, location, purpose, access).await?;
     }
     Ok(store)
+}
+
+/// Wraps the store's events, if it has any, with the search index.
+async fn add_search(
+    store: &mut OpenStore,
+    config: &Config,
+    location: &Location,
+    purpose: Purpose,
+    access: Access,
+) -> anyhow::Result<()> {
+    let Some(events) = store.events.take() else {
+        return Ok(());
+    };
+    let budget = options::events(config, purpose).query_budget;
+    let mut folder = search_folder(config, location);
+    if only_reads(access) && is_backup(location) {
+        // A backup must not use the live store's index. Without a temporary folder, the index is kept in memory.
+        store.temporary_index = tempfile::tempdir().ok();
+        folder = store
+            .temporary_index
+            .as_ref()
+            .map(|parent| parent.path().join("search"));
+    }
+    service::step("verifying the search index");
+    // A relay opens the index at once. Another command opens it with its first search.
+    let opens_at_once = purpose == Purpose::Serving;
+    store.events = Some(internal::with_search(events, folder, budget, opens_at_once).await?);
+    Ok(())
+}
+
+fn only_reads(access: Access) -> bool {
+    matches!(access, Access::Read | Access::Inspect)
 }
 
 impl OpenStore {

@@ -18,8 +18,8 @@ thread_local! {
 /// Runs a future whose writes may block the thread until the disk has them, whenever `is_allowed` holds at a poll
 /// (DB-80). It should hold only while the thread has nothing else to do, such as renewing a claim.
 pub async fn allow_blocking<T>(is_allowed: impl Fn() -> bool, future: impl Future<Output = T>) -> T {
-    struct Restore(bool);
-    impl Drop for Restore {
+    struct ResetOnDrop(bool);
+    impl Drop for ResetOnDrop {
         fn drop(&mut self) {
             MAY_BLOCK.set(self.0);
         }
@@ -27,7 +27,7 @@ pub async fn allow_blocking<T>(is_allowed: impl Fn() -> bool, future: impl Futur
 
     let mut future = pin!(future);
     poll_fn(|cx| {
-        let _restore = Restore(MAY_BLOCK.replace(is_allowed()));
+        let _reset = ResetOnDrop(MAY_BLOCK.replace(is_allowed()));
         future.as_mut().poll(cx)
     })
     .await

@@ -74,7 +74,7 @@ pub(crate) async fn holders(client: &Client, schema: &str) -> Vec<LockHolder> {
 /// The tries of one upgrade.
 pub(crate) struct LockTries {
     /// The time for which the tries go on after the first has failed.
-    patience: Duration,
+    time_limit: Duration,
     /// The time at which the tries end. `None` until the first has failed.
     deadline: Option<Instant>,
     next_pause: Duration,
@@ -87,9 +87,9 @@ pub(crate) struct LockTries {
 }
 
 impl LockTries {
-    pub(crate) fn new(patience: Duration) -> Self {
+    pub(crate) fn new(time_limit: Duration) -> Self {
         Self {
-            patience,
+            time_limit,
             deadline: None,
             next_pause: Duration::ZERO,
             lock_timeout: SHORT_WAIT,
@@ -116,7 +116,7 @@ impl LockTries {
 
     /// The statement that limits a try's waits. The server ends them by itself, even if this process is gone.
     pub(crate) fn set_lock_timeout(&self) -> String {
-        let lock_timeout = self.lock_timeout.min(self.patience).as_millis();
+        let lock_timeout = self.lock_timeout.min(self.time_limit).as_millis();
         format!(
             "SET LOCAL lock_timeout = {}",
             lock_timeout.clamp(1, i32::MAX as u128)
@@ -128,7 +128,7 @@ impl LockTries {
         let is_first = self.deadline.is_none();
         let deadline = *self
             .deadline
-            .get_or_insert_with(|| Instant::now() + self.patience.min(Duration::from_hours(24)));
+            .get_or_insert_with(|| Instant::now() + self.time_limit.min(Duration::from_hours(24)));
         self.next_pause = (failed_try_duration * PAUSE_FACTOR).min(LONGEST_PAUSE);
         self.lock_timeout = SHORT_WAIT;
 

@@ -25,7 +25,7 @@ use rusqlite::{
 use crate::{
     Error, Options,
     busy_timeout::LOCK_POLL,
-    connection::{Location, open_reader, page_size},
+    connection::{FileLocation, open_reader, page_size},
     epoch,
     files::{index_path, log_path},
     integrity,
@@ -41,7 +41,7 @@ const PAGES_PER_STEP: i32 = 2_000;
 /// Copies the newest snapshot of a store to a new file, checks the copy, and then gives it its name. `progress` gets the
 /// number of copied bytes, and returns `false` to stop. Returns `false` if it was stopped.
 pub(crate) fn back_up(
-    store: &Location,
+    store: &FileLocation,
     options: &Options,
     to: &Path,
     mut progress: impl FnMut(u64) -> bool,

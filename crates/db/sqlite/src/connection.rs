@@ -68,7 +68,7 @@ impl WriterConnection {
 
 /// The location of an open file, for further connections.
 #[derive(Debug, Clone)]
-pub(crate) struct Location {
+pub(crate) struct FileLocation {
     pub(crate) path: PathBuf,
     /// True if SQLite may assume that the file never changes. It then needs neither the log nor its index,
     /// which it cannot create on a read-only file system.
@@ -79,7 +79,7 @@ pub(crate) struct Location {
 
 /// Opens a read-only connection to a file that [`open`](crate::open::open) has opened. It has SQLite's own page cache
 /// of 2 MB.
-pub(crate) fn open_reader(location: &Location, options: &Options) -> Result<Connection, Error> {
+pub(crate) fn open_reader(location: &FileLocation, options: &Options) -> Result<Connection, Error> {
     let conn = connect(location, OpenFlags::SQLITE_OPEN_READ_ONLY, options)?;
     conn.busy_timeout(options.busy_timeout)?;
     conn.pragma_update(None, "query_only", true)?;
@@ -88,7 +88,11 @@ pub(crate) fn open_reader(location: &Location, options: &Options) -> Result<Conn
 
 /// Opens a connection without reading the file. One thread uses it, so SQLite needs no mutex for it. The
 /// location's path is always a file name, never a URI.
-pub(crate) fn connect(location: &Location, flags: OpenFlags, options: &Options) -> Result<Connection, Error> {
+pub(crate) fn connect(
+    location: &FileLocation,
+    flags: OpenFlags,
+    options: &Options,
+) -> Result<Connection, Error> {
     let flags = flags | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let conn = if location.immutable {
         let uri = immutable_uri(&location.path);

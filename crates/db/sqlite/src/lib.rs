@@ -52,7 +52,7 @@
 //! # Code map
 //!
 //! - `database.rs`: the handle. `open.rs`: the checks of an open. `schema.rs`: components and their versions.
-//! - `writer.rs`: the group commit. `flusher.rs`: the flush to the disk, for which readers wait in `watermark.rs`.
+//! - `writer.rs`: the writer thread, with the group commit. `flusher.rs`: the flush to the disk, for which readers wait in `watermark.rs`.
 //! - `readers.rs`: the pool of readers.
 //! - `wal.rs`: checkpoints of the write-ahead log. `wal/copier.rs`: checkpoints during a bulk load.
 //! - `watcher.rs` and `wakes.rs` detect the commits of other processes.

@@ -25,7 +25,7 @@ use crate::{
     Error, Options, Schema, Synchronous,
     busy_timeout::{BusyTimeout, LOCK_POLL},
     checkpoint,
-    connection::{Location, WriterConnection, connect, set_cache},
+    connection::{FileLocation, WriterConnection, connect, set_cache},
     damaged_log, epoch,
     files::{Files, log_path, size},
     filesystem,
@@ -42,7 +42,7 @@ use crate::{
 /// An open file: the writer's connection, and the location that readers connect to.
 pub(crate) struct OpenedFile {
     pub(crate) writer: WriterConnection,
-    pub(crate) location: Location,
+    pub(crate) location: FileLocation,
     /// The identities of the database file, its log and its index, to detect later that one was replaced or removed.
     pub(crate) files: Files,
 }
@@ -62,7 +62,7 @@ pub(crate) fn open(
     let log = LogState::of(&path);
     pairing::check_log(&path, log)?;
 
-    let mut location = Location {
+    let mut location = FileLocation {
         path,
         immutable: false,
         lacks_log: false,
@@ -88,7 +88,7 @@ pub(crate) fn open(
 
 /// Creates the file if it is missing, and opens it for writing. A failure leaves no empty store behind.
 fn create_or_open(
-    location: &Location,
+    location: &FileLocation,
     options: &Options,
     schemas: &[Schema],
     counters: &Arc<Counters>,
@@ -111,7 +111,7 @@ fn create_or_open(
 
 /// Opens the writer's connection, and checks and migrates the file.
 fn open_writable(
-    location: &Location,
+    location: &FileLocation,
     options: &Options,
     schemas: &[Schema],
     counters: &Arc<Counters>,
@@ -159,7 +159,7 @@ fn keep_log_after_failure(conn: &Connection, path: &Path, log: LogState) {
 
 /// Opens a file for reading only (DB-07).
 fn open_read_only(
-    location: &mut Location,
+    location: &mut FileLocation,
     options: &Options,
     schemas: &[Schema],
     counters: &Arc<Counters>,
@@ -180,7 +180,7 @@ fn open_read_only(
 
 /// Connects, and sets `location.lacks_log`. Warns if the file has lost commits, and fails if its tables are out of date.
 fn connect_read_only(
-    location: &mut Location,
+    location: &mut FileLocation,
     options: &Options,
     schemas: &[Schema],
     log: LogState,
@@ -350,7 +350,7 @@ mod tests {
     #[test]
     fn cx_08_every_connection_asks_macos_to_flush_the_drive() {
         let folder = tempfile::tempdir().unwrap();
-        let location = Location {
+        let location = FileLocation {
             path: folder.path().join("a.db"),
             immutable: false,
             lacks_log: false,

@@ -15,7 +15,7 @@ use rusqlite::{Connection, wal::CheckpointMode};
 use crate::{
     Error, Options,
     checkpoint::{self, LogProgress},
-    connection::Location,
+    connection::FileLocation,
     files::Files,
     flusher::Flushes,
     read::Read,
@@ -36,7 +36,7 @@ pub(crate) struct Shared {
     pub(crate) counters: Arc<Counters>,
     /// The calls of the held transaction that occupies the writer now.
     held: Mutex<Option<Arc<HeldCalls>>>,
-    pub(crate) location: Location,
+    pub(crate) location: FileLocation,
     /// The identities of the open files, which show whether one was replaced or removed.
     pub(crate) files: Files,
     /// The error that has stopped the handle permanently: a file was replaced, or could not be flushed.
@@ -62,7 +62,12 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(crate) fn new(location: Location, files: Files, options: Options, counters: Arc<Counters>) -> Self {
+    pub(crate) fn new(
+        location: FileLocation,
+        files: Files,
+        options: Options,
+        counters: Arc<Counters>,
+    ) -> Self {
         Self {
             writes: WorkQueue::new(options.write_queue),
             reads: WorkQueue::new(options.read_queue),
