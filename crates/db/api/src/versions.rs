@@ -9,15 +9,15 @@ use std::{cmp::Ordering, collections::BTreeMap};
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Versions(BTreeMap<String, i64>);
 
-/// What a program must do before it can use a component's tables.
+/// How the version of a component's tables compares with the one that a program uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Need {
+pub enum VersionStatus {
     /// The program can use the tables as they are.
-    Nothing,
+    Current,
     /// The program must upgrade the tables from this version, or create them if it is 0.
-    Upgrade(i64),
+    Outdated(i64),
     /// The tables have this version, which only a newer program can use.
-    NewerProgram(i64),
+    TooNew(i64),
 }
 
 /// The table in which a component's workers announce themselves. An upgrade is refused while one is alive (DB-67).
@@ -51,13 +51,13 @@ impl Versions {
             .map_or(0, |version| *version.max(newest.unwrap_or(version)))
     }
 
-    /// What a program with these upgrades must do.
-    pub fn need(&self, component: &str, upgrades: &[&str]) -> Need {
+    /// Compares a component's version with the one to which these upgrades lead.
+    pub fn status(&self, component: &str, upgrades: &[&str]) -> VersionStatus {
         let found = self.of(component);
         match found.cmp(&version(upgrades)) {
-            Ordering::Equal => Need::Nothing,
-            Ordering::Less if found >= 0 => Need::Upgrade(found),
-            _ => Need::NewerProgram(found),
+            Ordering::Equal => VersionStatus::Current,
+            Ordering::Less if found >= 0 => VersionStatus::Outdated(found),
+            _ => VersionStatus::TooNew(found),
         }
     }
 }
@@ -91,17 +91,17 @@ mod tests {
 
     #[test]
     fn db_28_a_program_uses_only_tables_of_its_own_version() {
-        let needs = [0, 2, 3, 4].map(|upgrades| stored(2, 4).need("c", &[""; 4][..upgrades]));
+        let statuses = [0, 2, 3, 4].map(|upgrades| stored(2, 4).status("c", &[""; 4][..upgrades]));
         assert_eq!(
-            needs,
+            statuses,
             [
-                Need::NewerProgram(4),
-                Need::NewerProgram(4),
-                Need::Nothing,
-                Need::Upgrade(4)
+                VersionStatus::TooNew(4),
+                VersionStatus::TooNew(4),
+                VersionStatus::Current,
+                VersionStatus::Outdated(4)
             ]
         );
         assert_eq!(stored(5, 4).of("c"), 5);
-        assert_eq!(stored(5, 4).need("other", &[]), Need::Upgrade(0));
+        assert_eq!(stored(5, 4).status("other", &[]), VersionStatus::Outdated(0));
     }
 }

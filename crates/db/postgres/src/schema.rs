@@ -8,7 +8,7 @@ mod restore;
 
 use esker_db_api::{
     WorkerRegistry,
-    versions::{self, Need, Versions},
+    versions::{self, VersionStatus, Versions},
 };
 use tokio_postgres::{Row, types::Type};
 
@@ -122,9 +122,9 @@ pub(crate) fn pending<'s>(
 ) -> Result<Vec<(&'s Schema, i64)>, Error> {
     let mut outdated_components = Vec::new();
     for schema in schemas {
-        match versions.need(schema.component, schema.upgrades) {
-            Need::Upgrade(found) => outdated_components.push((schema, found)),
-            Need::NewerProgram(found) => {
+        match versions.status(schema.component, schema.upgrades) {
+            VersionStatus::Outdated(found) => outdated_components.push((schema, found)),
+            VersionStatus::TooNew(found) => {
                 return Err(Error::NewerSchema {
                     schema: schema_name.to_owned(),
                     component: schema.component,
@@ -132,7 +132,7 @@ pub(crate) fn pending<'s>(
                     known: schema.version(),
                 });
             }
-            Need::Nothing => {}
+            VersionStatus::Current => {}
         }
     }
     Ok(outdated_components)

@@ -14,7 +14,7 @@ use std::path::Path;
 
 use esker_db_api::{
     WorkerRegistry,
-    versions::{self, Need, Versions},
+    versions::{self, VersionStatus, Versions},
 };
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 
@@ -288,16 +288,16 @@ fn outdated<'s>(conn: &Connection, schemas: &'s [Schema]) -> Result<Vec<Outdated
     let versions = read_versions(conn)?;
     let mut outdated = Vec::new();
     for schema in schemas {
-        match versions.need(schema.component, schema.upgrades) {
-            Need::Upgrade(from) => outdated.push(OutdatedComponent { schema, from }),
-            Need::NewerProgram(found) => {
+        match versions.status(schema.component, schema.upgrades) {
+            VersionStatus::Outdated(from) => outdated.push(OutdatedComponent { schema, from }),
+            VersionStatus::TooNew(found) => {
                 return Err(Error::NewerSchema {
                     component: schema.component.to_owned(),
                     found,
                     known: schema.version(),
                 });
             }
-            Need::Nothing => {}
+            VersionStatus::Current => {}
         }
     }
     Ok(outdated)

@@ -13,7 +13,7 @@ use std::{
 };
 
 use esker_coord::Location;
-use esker_db_api::versions::{Need, Versions};
+use esker_db_api::versions::{VersionStatus, Versions};
 use esker_db_sqlite::{Error, Snapshot, read_versions};
 use esker_events_api::{Part, Reporter, check::found};
 use esker_events_memory::MemoryStore;
@@ -85,7 +85,7 @@ impl JobDatabase {
 
     fn new(versions: &Versions, upgrades: &[&str]) -> Self {
         Self {
-            is_outdated: matches!(versions.need("coord", upgrades), Need::Upgrade(_)),
+            is_outdated: matches!(versions.status("coord", upgrades), VersionStatus::Outdated(_)),
         }
     }
 

@@ -20,7 +20,7 @@ use esker_coord_runtime::{
     BlockedKeys, LiveWorker, ScheduleQuery, WorkerWait, engine, inspect_without_streams, is_unserved,
     live_workers, slowest_consumers, worker_waits,
 };
-use esker_db_api::versions::Need;
+use esker_db_api::versions::VersionStatus;
 
 pub use self::finding::{Check, Finding, Status, report};
 use super::migrate::versions;
@@ -87,7 +87,7 @@ async fn examine(context: &Context) -> anyhow::Result<Vec<Finding>> {
     // The versions are checked first, because opening the store would create or upgrade its tables. `coord` names the
     // tables of queues, streams, locks and schedules, and version 0 means that they are missing.
     let versions = versions(context).await?;
-    if versions.of("coord") == 0 || matches!(versions.need("coord", upgrades), Need::Upgrade(_)) {
+    if versions.of("coord") == 0 || matches!(versions.status("coord", upgrades), VersionStatus::Outdated(_)) {
         let outdated =
             TABLES.problem("they are missing or from an older release, so the queues were not checked");
         let remedy = match &context.location {
