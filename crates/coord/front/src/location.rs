@@ -3,7 +3,7 @@
 use std::{fmt, path::PathBuf};
 
 use esker_coord_runtime::{Error, Result};
-use esker_db_api::location::Location as Parsed;
+use esker_db_api::location::StoreLocation as Parsed;
 
 /// The location of a store, which [`open`](crate::open()) parses from its URL. Programs that open an engine
 /// themselves can use it to accept the same URLs.

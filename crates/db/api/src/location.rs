@@ -8,7 +8,7 @@ const SUPPORTED_FORMS: &str = "use `sqlite:path.db`, `postgres://user@host/datab
 
 /// The location of a store. It has no `Debug`, because a URL may contain a password.
 #[non_exhaustive]
-pub enum Location {
+pub enum StoreLocation {
     /// A file, with the text after the `?` of its URL.
     Sqlite(PathBuf, String),
     /// A database, with the whole URL.
@@ -17,7 +17,7 @@ pub enum Location {
     Memory,
 }
 
-impl Location {
+impl StoreLocation {
     /// Parses a URL or a path. The error says what is wrong, without repeating a password.
     pub fn of(text: &str) -> Result<Self, String> {
         Self::of_url_or_path(text).map_err(|reason| {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
 use std::time::Duration;
 
-use esker_db_api::location::Location;
+use esker_db_api::location::StoreLocation;
 use esker_events_api::{Error as StoreError, EventStore};
 
 use crate::{
@@ -37,17 +37,18 @@ impl Preset {
     pub async fn open_path(self, path: impl AsRef<Path>) -> Result<Events, Error> {
         // SQLite gives a special meaning to some relative paths, such as `:memory:`.
         let path = absolute(path).map_err(|error| Error::Location(error.to_string()))?;
-        self.open_location(Location::Sqlite(path, String::new())).await
+        self.open_location(StoreLocation::Sqlite(path, String::new()))
+            .await
     }
 
-    async fn open_location(self, location: Location) -> Result<Events, Error> {
+    async fn open_location(self, location: StoreLocation) -> Result<Events, Error> {
         self.check()?;
         let options = self.options.clone();
         let events: Arc<dyn EventStore> = match &location {
             // `true` creates the schema if it is missing.
-            Location::Postgres(url) => open_postgres(url, options, true).await?,
-            Location::Sqlite(path, url_options) => open_sqlite(path.clone(), url_options, &self).await?,
-            // This is `Location::Memory`. The enum is non-exhaustive.
+            StoreLocation::Postgres(url) => open_postgres(url, options, true).await?,
+            StoreLocation::Sqlite(path, url_options) => open_sqlite(path.clone(), url_options, &self).await?,
+            // This is `StoreLocation::Memory`. The enum is non-exhaustive.
             _ => Arc::new(esker_events_memory::MemoryStore::open(options)),
         };
         self.complete(events, &location).await
@@ -57,11 +58,11 @@ impl Preset {
     pub(crate) async fn complete(
         self,
         mut events: Arc<dyn EventStore>,
-        location: &Location,
+        location: &StoreLocation,
     ) -> Result<Events, Error> {
         let folder = match location {
-            Location::Postgres(url) => postgres_name(url).map(search_folder),
-            Location::Sqlite(path, _) => Some(search_folder(path)),
+            StoreLocation::Postgres(url) => postgres_name(url).map(search_folder),
+            StoreLocation::Sqlite(path, _) => Some(search_folder(path)),
             _ => None,
         };
 
@@ -109,13 +110,13 @@ fn with_client_search(
 }
 
 /// Parses the path or URL of a store.
-pub(crate) fn locate(store: &str) -> Result<Location, Error> {
-    let location = Location::of(store);
+pub(crate) fn locate(store: &str) -> Result<StoreLocation, Error> {
+    let location = StoreLocation::of(store);
     match (store.strip_prefix("sqlite:"), store.split_once("://")) {
         // Opening the decoded path would create an empty store beside the file that the caller may mean.
         (Some(literal), _)
             if Path::new(literal).is_file()
-                && !matches!(&location, Ok(Location::Sqlite(path, _)) if path == Path::new(literal)) =>
+                && !matches!(&location, Ok(StoreLocation::Sqlite(path, _)) if path == Path::new(literal)) =>
         {
             let slashes = if literal.starts_with("//") { "//" } else { "" };
             let escaped = literal.replace('%', "%25").replace('?', "%3F");

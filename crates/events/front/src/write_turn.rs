@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use esker_coord::Store;
-use esker_db_api::location::Location;
+use esker_db_api::location::StoreLocation;
 use esker_events_api::{Error as StoreError, EventStore};
 
 use crate::{Error, Events, Preset, Turn, TurnError, open::locate};
@@ -41,9 +41,9 @@ impl Preset {
         let location = locate(store)?;
         let (events, coordination) = match &location {
             // No read replicas, and a missing schema is created.
-            Location::Postgres(url) => open_postgres(url, &[], self.options.clone(), true).await?,
+            StoreLocation::Postgres(url) => open_postgres(url, &[], self.options.clone(), true).await?,
             #[cfg(feature = "sqlite")]
-            Location::Sqlite(path, url_options) => open_sqlite(path.clone(), url_options, &self).await?,
+            StoreLocation::Sqlite(path, url_options) => open_sqlite(path.clone(), url_options, &self).await?,
             // Stores in memory share no database, and are opened separately. A file also gets here if the build has no
             // SQLite, and then fails to open.
             _ => {
