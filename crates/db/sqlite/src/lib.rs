@@ -138,7 +138,7 @@ pub use crate::{
     history::{SCHEMA as HISTORY, jump, note_path, store_id},
     read_only::{is_backup, open_for_reading, open_sparing_backup},
     schema::read_versions,
-    space::{Headroom, Priority, check_free_space},
+    space::{PageReserve, Priority, check_free_space},
     system::{Disk, disk, lock_holders::others as other_processes},
     url::ensure_migrated,
     wakes::SCHEMA as WAKES,

@@ -6,7 +6,7 @@
 //! Bulk data stops a little earlier still, so that the writes which free space, or which record a moderator's decision,
 //! always fit (DB-20).
 //!
-//! `GrowthLimit` sets the file's limit for the writer thread. `Headroom` reserves the last pages below that limit,
+//! `GrowthLimit` sets the file's limit for the writer thread. `PageReserve` reserves the last pages below that limit,
 //! according to a write's `Priority`.
 
 use std::time::Duration;
@@ -95,7 +95,7 @@ pub(crate) fn check_writable(shared: &Shared) -> Result<(), Error> {
     Ok(())
 }
 
-/// The share of the file that a write may fill. Writes without a [`Headroom`] may fill all of it.
+/// The share of the file that a write may fill. Writes without a [`PageReserve`] may fill all of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
     /// New data. It leaves twice as many pages free as an urgent write.
@@ -133,7 +133,7 @@ fn pages(conn: &Connection) -> rusqlite::Result<PageUsage> {
 
 /// Keeps a write from taking the pages that are reserved for more urgent ones.
 #[derive(Debug)]
-pub struct Headroom(Option<LimitedFile>);
+pub struct PageReserve(Option<LimitedFile>);
 
 /// A file that has a limit, when a write begins. Both numbers are in pages.
 #[derive(Debug)]
@@ -142,7 +142,7 @@ struct LimitedFile {
     used_before: u32,
 }
 
-impl Headroom {
+impl PageReserve {
     /// Call this before the write. It costs nothing while the file has no limit.
     pub fn measure(savepoint: &Savepoint<'_>) -> Result<Self, Error> {
         let Some(limit) = savepoint.page_limit() else {

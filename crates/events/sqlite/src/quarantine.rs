@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use esker_db_sqlite::{
-    Error as DatabaseError, Headroom, Priority, Savepoint,
+    Error as DatabaseError, PageReserve, Priority, Savepoint,
     rusqlite::{Connection, Row, params},
 };
 use esker_events_api::{
@@ -139,7 +139,7 @@ impl Quarantine for SqliteStore {
             self.database.checkpoint_early();
 
             let write = self.write(move |shared, savepoint| {
-                let headroom = Headroom::measure(savepoint)?;
+                let reserve = PageReserve::measure(savepoint)?;
                 let sql = savepoint.connection();
                 let vanishing = Vanishing::read(sql)?;
 
@@ -155,7 +155,7 @@ impl Quarantine for SqliteStore {
                 }
 
                 let removed = shared.remove_slice(savepoint, &moved, Reason::Erased)?;
-                headroom.check(savepoint, Priority::Urgent)?;
+                reserve.check(savepoint, Priority::Urgent)?;
                 Ok(removed)
             });
             write.await.map_err(error)

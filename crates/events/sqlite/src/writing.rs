@@ -17,7 +17,7 @@ pub(crate) mod tally;
 use std::{borrow::Cow, sync::Arc};
 
 use esker_db_sqlite::{
-    Error, Headroom, Priority, Savepoint,
+    Error, PageReserve, Priority, Savepoint,
     rusqlite::{Connection, params},
 };
 use esker_events_api::{
@@ -200,7 +200,7 @@ impl SharedState {
         vanishing: &mut Vanishing,
     ) -> Result<Batch, Error> {
         savepoint.savepoint(|savepoint| {
-            let headroom = Headroom::measure(savepoint)?;
+            let reserve = PageReserve::measure(savepoint)?;
             let mut batch = Batch::default();
             let segments = Segments::read(savepoint.connection(), &self.memtable.segments)?;
             for event in events {
@@ -209,7 +209,7 @@ impl SharedState {
                 batch.absorb(outcome, result);
             }
             // This fails if the batch has taken space that is reserved for more urgent writes.
-            headroom.check(savepoint, priority)?;
+            reserve.check(savepoint, priority)?;
             Ok::<_, Error>(batch)
         })
     }
@@ -227,14 +227,14 @@ impl SharedState {
         let mut batch = Batch::default();
         for event in events {
             let inserted = savepoint.savepoint(|savepoint| {
-                let headroom = Headroom::measure(savepoint)?;
+                let reserve = PageReserve::measure(savepoint)?;
                 let mut result = EventResult::default();
                 let segments = Segments::read(savepoint.connection(), &self.memtable.segments)?;
                 let outcome = self.insert_event(&segments, added, event, now, vanishing, &mut result)?;
 
                 // Deletions may use the reserve of a nearly full disk, because they free space.
                 let withdraws = matches!(event.kind(), kind::DELETION | kind::VANISH);
-                headroom.check(savepoint, if withdraws { Priority::Urgent } else { priority })?;
+                reserve.check(savepoint, if withdraws { Priority::Urgent } else { priority })?;
                 Ok::<_, Error>((outcome, result))
             });
 
