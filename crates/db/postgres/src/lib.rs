@@ -118,7 +118,7 @@ pub use crate::{
     presence::is_in_use,
     sessions::is_behind_pooler,
     silence::was_too_slow,
-    standbys::{check_standbys, patience},
+    standbys::{answer_timeout, check_standbys},
     store_key::store_key,
     transaction::{TransactionMode, begin_short_waiting, begin_with_queries, hold_longer},
 };

@@ -20,7 +20,7 @@ use futures_util::future::{Either, select};
 use tokio::time::timeout;
 use tokio_postgres::{Client, Row};
 
-use crate::{Database, Error, Parameter, Planner, standbys::patience};
+use crate::{Database, Error, Parameter, Planner, standbys::answer_timeout};
 
 /// A connection that was used more recently needs no ping, so a busy pool makes no extra round trips.
 const PING_AFTER: Duration = Duration::from_millis(500);
@@ -42,11 +42,11 @@ pub async fn read_promptly(
     template: &str,
     parameters: &[Parameter<'_>],
 ) -> Result<Vec<Row>, Error> {
-    let patience = patience(database);
+    let time_limit = answer_timeout(database);
     let read = |limit| database.read_planned(planner, limit, template, parameters);
     // The first attempt is limited only by the operation timeout.
     let mut first = pin!(read(Duration::MAX));
-    if let Ok(rows) = timeout(patience, &mut first).await {
+    if let Ok(rows) = timeout(time_limit, &mut first).await {
         return rows;
     }
 
@@ -58,7 +58,7 @@ pub async fn read_promptly(
             liveness.note_silence();
 
             // The inner limit cancels the statement. The outer one also covers the attempt to connect.
-            match timeout(2 * patience, read(patience)).await {
+            match timeout(2 * time_limit, read(time_limit)).await {
                 Ok(Err(Error::Timeout { .. })) | Err(_) => {}
                 Ok(rows) => return rows,
             }

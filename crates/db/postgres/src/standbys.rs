@@ -18,7 +18,7 @@ const TRIAL: &str = "SELECT FROM {schema}.history WHERE {schema}.waits_for_stand
 const TIME_LIMIT: Duration = Duration::from_secs(3);
 
 /// The time after which a server that should answer at once counts as silent.
-pub fn patience(database: &Database) -> Duration {
+pub fn answer_timeout(database: &Database) -> Duration {
     TIME_LIMIT.min(database.shared().connections.silence().short)
 }
 
@@ -27,7 +27,7 @@ pub async fn check_standbys(database: &Database) -> Result<(), Error> {
     // In a task of its own, the commit is cancelled even if the caller has given up.
     let trial = database.run(async |database| {
         let connections = &database.shared().connections;
-        let limit = patience(&database);
+        let limit = answer_timeout(&database);
         let connection = connections.connection().await?;
         match connections.write_within(connection, limit, TRIAL).await {
             Err(Error::Timeout { .. }) => Err(Error::NoStandby { after: limit }),

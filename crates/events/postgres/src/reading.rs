@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use esker_db_postgres::{Error as DatabaseError, patience};
+use esker_db_postgres::{Error as DatabaseError, answer_timeout};
 use esker_events_api::{
     BoxFuture, Cursor, Detail, Error, Filters, Options, Outline, Page, PageLimits, Pager, Progress, Query,
     audience::{Reach, Reaches},
@@ -72,8 +72,12 @@ impl PostgresStore {
     /// another statement.
     fn explain_timeout<'q>(&'q self, filters: &'q Filters) -> BoxFuture<'q, Error> {
         Box::pin(async move {
-            // `patience` is the time after which a server that should answer at once counts as silent.
-            match timeout(patience(self.database()), self.database().read("SELECT 1", &[])).await {
+            match timeout(
+                answer_timeout(self.database()),
+                self.database().read("SELECT 1", &[]),
+            )
+            .await
+            {
                 Ok(Ok(_)) => self.over_budget(filters),
                 Ok(Err(cause)) => error(cause),
                 Err(_) => Error::Engine("Postgres does not answer".into()),

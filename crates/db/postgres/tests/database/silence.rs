@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use esker_db_postgres::{
-    Channel, Database, HeldTransaction, Options, Outcome, Parameter, TransactionMode, begin_short_waiting,
-    begin_with_queries, hold_longer, patience,
+    Channel, Database, HeldTransaction, Options, Outcome, Parameter, TransactionMode, answer_timeout,
+    begin_short_waiting, begin_with_queries, hold_longer,
     tokio_postgres::{Client, Row, types::Type},
     was_too_slow,
 };
@@ -468,7 +468,7 @@ async fn db_66_the_time_for_an_answer_is_three_seconds_or_a_shorter_silence_time
     let database = postgres::Database::new();
     for (silence_timeout, expected_ms) in [("2900ms", 2900), ("3100ms", 3000)] {
         let handle = open(&database.url(), silence_timeout).await;
-        assert_eq!(patience(&handle).as_millis(), expected_ms);
+        assert_eq!(answer_timeout(&handle).as_millis(), expected_ms);
     }
 }
 

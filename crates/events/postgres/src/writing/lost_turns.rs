@@ -15,7 +15,7 @@ use std::{
     time::Instant,
 };
 
-use esker_db_postgres::{Error, Outcome, patience};
+use esker_db_postgres::{Error, Outcome, answer_timeout};
 use tokio::sync::MutexGuard;
 use tokio_postgres::types::Type;
 
@@ -63,7 +63,7 @@ impl SharedState {
 
     /// Fails if this process's writes wait for a turn or a delivery that the server is not working on.
     pub(crate) async fn check_turn(&self) -> Result<(), Error> {
-        let limit = patience(&self.database);
+        let limit = answer_timeout(&self.database);
         let is_stalled = || {
             let last_progress = *self
                 .writes

@@ -6,7 +6,7 @@ mod round_trips;
 
 use std::{sync::Arc, time::Duration};
 
-use esker_db_postgres::patience;
+use esker_db_postgres::answer_timeout;
 use esker_events_api::{Error, EventStore, Options, Outcome, quarantine::Destination};
 use esker_events_postgres::{DatabaseOptions, PostgresStore};
 use esker_events_suite::world::{Log, Seen};
@@ -462,7 +462,10 @@ async fn relay_210_the_limit_for_a_trial_commit_is_three_seconds_or_the_silence_
     ] {
         let url = database.url() + parameters;
         let store = PostgresStore::open(&url, Options::default(), DatabaseOptions::default());
-        assert_eq!(patience(store.await.unwrap().database()).as_millis(), millis);
+        assert_eq!(
+            answer_timeout(store.await.unwrap().database()).as_millis(),
+            millis
+        );
     }
 }
 
