@@ -507,7 +507,7 @@ pub mod postgres {
     pub use esker_coord_postgres::tokio_postgres;
     #[doc(inline)]
     pub use esker_coord_postgres::{
-        Database, Error, HeldTransaction, Options, PostgresEngine, PostgresTransaction, SCHEMA, Schema,
+        Database, Error, OpenTransaction, Options, PostgresEngine, PostgresTransaction, SCHEMA, Schema,
         Stats, WakeMode,
     };
 }

@@ -71,6 +71,6 @@ mod workflows;
 
 pub use engine::PostgresEngine;
 pub use error::Error;
-pub use esker_db_postgres::{Database, HeldTransaction, Options, Schema, Stats, WakeMode, tokio_postgres};
+pub use esker_db_postgres::{Database, OpenTransaction, Options, Schema, Stats, WakeMode, tokio_postgres};
 pub use schema::SCHEMA;
 pub use transactions::transaction::PostgresTransaction;

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use tokio_postgres::Row;
 
 use crate::{
-    Error, HeldTransaction, Options, Planner, Schema, Stats, WakeMode,
+    Error, OpenTransaction, Options, Planner, Schema, Stats, WakeMode,
     connections::{Connections, Parameter},
     conninfo::process_environment,
     idle, indexes,
@@ -136,31 +136,31 @@ impl Database {
     }
 
     /// Begins a `READ COMMITTED` transaction that the caller may hold for as long as its work needs.
-    pub async fn begin(&self) -> Result<HeldTransaction, Error> {
+    pub async fn begin(&self) -> Result<OpenTransaction, Error> {
         let shared = &self.handle.shared;
         let permit = shared.connections.permit_to_wait(shared.connections.deadline());
-        HeldTransaction::begin(shared, TransactionMode::Held, "", Some(permit.await?)).await
+        OpenTransaction::begin(shared, TransactionMode::Held, "", Some(permit.await?)).await
     }
 
     /// As [`begin`](Self::begin), for a transaction that ends soon and waits for no held one. It may use the
     /// pool's reserved connections. The server rolls it back if this process is silent for five seconds (DB-39).
-    pub async fn begin_short(&self) -> Result<HeldTransaction, Error> {
+    pub async fn begin_short(&self) -> Result<OpenTransaction, Error> {
         self.begin_with("").await
     }
 
     /// As [`begin_short`](Self::begin_short), with `SET LOCAL` statements for the whole transaction.
-    pub async fn begin_with(&self, settings: &str) -> Result<HeldTransaction, Error> {
-        HeldTransaction::begin(&self.handle.shared, TransactionMode::Short, settings, None).await
+    pub async fn begin_with(&self, settings: &str) -> Result<OpenTransaction, Error> {
+        OpenTransaction::begin(&self.handle.shared, TransactionMode::Short, settings, None).await
     }
 
     /// Begins a short transaction that only reads, all from one snapshot.
-    pub async fn snapshot(&self) -> Result<HeldTransaction, Error> {
+    pub async fn snapshot(&self) -> Result<OpenTransaction, Error> {
         self.snapshot_with("").await
     }
 
     /// As [`snapshot`](Self::snapshot), with `SET LOCAL` statements for the whole transaction.
-    pub async fn snapshot_with(&self, settings: &str) -> Result<HeldTransaction, Error> {
-        HeldTransaction::begin(&self.handle.shared, TransactionMode::Snapshot, settings, None).await
+    pub async fn snapshot_with(&self, settings: &str) -> Result<OpenTransaction, Error> {
+        OpenTransaction::begin(&self.handle.shared, TransactionMode::Snapshot, settings, None).await
     }
 
     /// Runs work in a task of its own: it continues when the future is dropped, and [`close`](Self::close) waits for it

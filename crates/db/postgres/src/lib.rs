@@ -109,7 +109,7 @@ pub use options::Options;
 pub use planner::{BY_INDEX, Planner};
 pub use schema::Schema;
 pub use stats::Stats;
-pub use transaction::HeldTransaction;
+pub use transaction::OpenTransaction;
 
 pub use crate::{
     advice::{MIGRATE_ADVICE, grant_advice},

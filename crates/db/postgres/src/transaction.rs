@@ -44,7 +44,7 @@ const CHECK_NOT_ABORTED: &str = "SELECT 1";
 /// Dropping it rolls back (CT-03). So does the server, if it is idle for longer than
 /// [`Options::idle_transaction`](crate::Options::idle_transaction) (CT-05). After a failed statement it can
 /// only be rolled back, unless a `SAVEPOINT` preceded the statement.
-pub struct HeldTransaction {
+pub struct OpenTransaction {
     shared: Arc<Shared>,
     /// `None` after the connection was closed or returned.
     connection: Option<PooledConnection>,
@@ -73,7 +73,7 @@ pub enum TransactionMode {
 type Query<'q> = (&'q str, &'q [Parameter<'q>]);
 
 /// A transaction, and the rows of each of its first queries.
-type Begun = (HeldTransaction, Vec<Vec<Row>>);
+type Begun = (OpenTransaction, Vec<Vec<Row>>);
 
 /// Begins a transaction with some `SET LOCAL` statements, and runs its first queries in the same round trip.
 pub async fn begin_with_queries(
@@ -82,18 +82,18 @@ pub async fn begin_with_queries(
     settings: &str,
     queries: &[Query<'_>],
 ) -> Result<Begun, Error> {
-    HeldTransaction::begin_with_queries(database.shared(), mode, settings, None, queries).await
+    OpenTransaction::begin_with_queries(database.shared(), mode, settings, None, queries).await
 }
 
 /// Begins a short transaction that may wait for a held one, and so must not use the pool's reserved connections.
-pub async fn begin_short_waiting(database: &Database) -> Result<HeldTransaction, Error> {
+pub async fn begin_short_waiting(database: &Database) -> Result<OpenTransaction, Error> {
     let shared = database.shared();
     let wait_permit = shared.connections.permit_to_wait(shared.connections.deadline());
-    HeldTransaction::begin(shared, TransactionMode::Short, "", Some(wait_permit.await?)).await
+    OpenTransaction::begin(shared, TransactionMode::Short, "", Some(wait_permit.await?)).await
 }
 
 /// Gives a short transaction the limits of one that an application holds. It does not wait for the server.
-pub fn hold_longer(transaction: &mut HeldTransaction) {
+pub fn hold_longer(transaction: &mut OpenTransaction) {
     // Dropping the pings stops them. A transaction without pings already has the longer limits.
     let (Some(_pings), Some(connection)) = (transaction.pings.take(), &transaction.connection) else {
         return;
@@ -106,7 +106,7 @@ pub fn hold_longer(transaction: &mut HeldTransaction) {
         .now_or_never();
 }
 
-impl HeldTransaction {
+impl OpenTransaction {
     /// Begins a transaction. `settings` has `SET LOCAL` statements, or is empty. A transaction that is held, or may wait
     /// for a held one, needs a `wait_permit`, so that such transactions cannot take the whole pool.
     pub(crate) async fn begin(
@@ -411,7 +411,7 @@ impl HeldTransaction {
     }
 }
 
-impl Drop for HeldTransaction {
+impl Drop for OpenTransaction {
     fn drop(&mut self) {
         drop(self.spawn_rollback());
     }

@@ -1,6 +1,6 @@
 //! The store's implementation of [`ChangeLog`] (STORE-L02, L03). The statements are in `log.rs`.
 
-use esker_db_postgres::{Error as DatabaseError, HeldTransaction};
+use esker_db_postgres::{Error as DatabaseError, OpenTransaction};
 use esker_events_api::{BoxFuture, Change, ChangeLog, Error, LogPage, LogPosition, PageLimits};
 
 use crate::{PostgresStore, fail_over, log, store::error};
@@ -9,7 +9,7 @@ impl PostgresStore {
     /// Saves the position of a consumer within the caller's transaction (STORE-L03). It commits together with the work
     /// that the consumer did for the changes up to there, or not at all.
     pub async fn save_position_in(
-        transaction: &mut HeldTransaction,
+        transaction: &mut OpenTransaction,
         consumer: &str,
         position: LogPosition,
     ) -> Result<(), DatabaseError> {

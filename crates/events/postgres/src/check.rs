@@ -8,7 +8,7 @@ mod figures;
 mod index;
 mod log;
 
-use esker_db_postgres::{Error as DatabaseError, HeldTransaction};
+use esker_db_postgres::{Error as DatabaseError, OpenTransaction};
 use esker_events_api::{Check, Error, Reporter, check::compare};
 
 use crate::{BY_INDEX, shared::SharedState, store::error, writing::LOCK};
@@ -26,12 +26,12 @@ pub(crate) async fn check(shared: &SharedState, check: Check, report: Reporter<'
     figures::check(shared, check.repair, report).await.map_err(error)
 }
 
-async fn snapshot(shared: &SharedState) -> Result<HeldTransaction, DatabaseError> {
+async fn snapshot(shared: &SharedState) -> Result<OpenTransaction, DatabaseError> {
     shared.database.snapshot_with(BY_INDEX).await
 }
 
 /// Begins a snapshot. For a repair it begins a transaction instead, which holds the write lock.
-pub(crate) async fn begin(shared: &SharedState, for_repair: bool) -> Result<HeldTransaction, DatabaseError> {
+pub(crate) async fn begin(shared: &SharedState, for_repair: bool) -> Result<OpenTransaction, DatabaseError> {
     if !for_repair {
         return snapshot(shared).await;
     }
@@ -43,7 +43,7 @@ pub(crate) async fn begin(shared: &SharedState, for_repair: bool) -> Result<Held
 }
 
 /// Ends the transaction of [`begin`], and commits it if it is a repair.
-async fn end(transaction: HeldTransaction, is_repair: bool) -> Result<(), DatabaseError> {
+async fn end(transaction: OpenTransaction, is_repair: bool) -> Result<(), DatabaseError> {
     if is_repair {
         transaction.commit().await
     } else {

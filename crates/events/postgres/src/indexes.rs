@@ -4,7 +4,7 @@
 //! The column `event_log.indexes` holds the [`IndexStates`]. They change only under the write lock, in the same
 //! transaction as the index rows.
 
-use esker_db_postgres::{Error, HeldTransaction};
+use esker_db_postgres::{Error, OpenTransaction};
 use esker_events_api::{Indexes, indexes::IndexStates};
 use tokio_postgres::types::Type;
 
@@ -24,7 +24,7 @@ const UNBUILT: &str =
     "SELECT seq, json, checksum FROM {schema}.events WHERE seq <= $1 ORDER BY seq DESC LIMIT 500";
 
 /// The states as a transaction sees them.
-pub(crate) async fn read(transaction: &mut HeldTransaction) -> Result<IndexStates, Error> {
+pub(crate) async fn read(transaction: &mut OpenTransaction) -> Result<IndexStates, Error> {
     Ok(IndexStates::parse(
         only_row(&transaction.query(READ, &[]).await?)?.get(0),
     ))
@@ -41,7 +41,7 @@ impl SharedState {
     }
 
     /// Like [`index_states`](Self::index_states), but in a new transaction that excludes other writers.
-    async fn lock_index_states(&self) -> Result<(HeldTransaction, IndexStates, i64), Error> {
+    async fn lock_index_states(&self) -> Result<(OpenTransaction, IndexStates, i64), Error> {
         let mut transaction = self.database.begin_with(BY_INDEX).await?;
         let rows = transaction.query(&format!("{READ} FOR UPDATE"), &[]).await?;
         Ok((

@@ -10,7 +10,7 @@
 mod decimal;
 pub(crate) mod reconciliation;
 
-use esker_db_postgres::{Error, HeldTransaction};
+use esker_db_postgres::{Error, OpenTransaction};
 use esker_events_api::sums::{
     self, FIRST, PRIVATE, SPAN_MAX, SpanEvents, SpanStart, SpanSum, SumChanges, cut_span,
 };
@@ -94,7 +94,7 @@ pub(crate) fn update(changes: &SumChanges, parameters: &mut Parameters<'_>) -> O
 }
 
 /// The beginning of the newest span, to which most new events belong.
-pub(crate) async fn newest_span(transaction: &mut HeldTransaction) -> Result<Option<SpanStart>, Error> {
+pub(crate) async fn newest_span(transaction: &mut OpenTransaction) -> Result<Option<SpanStart>, Error> {
     let newest = "SELECT time, id_prefix FROM {schema}.event_sums ORDER BY time DESC, id_prefix DESC LIMIT 1";
     let rows = transaction.query(newest, &[]).await?;
     Ok(rows.first().map(|row| SpanStart {
@@ -149,7 +149,7 @@ fn unnest_spans(spans: &[(SpanStart, SpanSum)], parameters: &mut Parameters<'_>)
 }
 
 /// Splits those of `spans` that still have more than `SPAN_MAX` events.
-pub(crate) async fn split_large(transaction: &mut HeldTransaction, spans: &[SpanStart]) -> Result<(), Error> {
+pub(crate) async fn split_large(transaction: &mut OpenTransaction, spans: &[SpanStart]) -> Result<(), Error> {
     let times: Vec<i64> = spans.iter().map(|start| start.time).collect();
     let prefixes: Vec<i64> = spans.iter().map(|start| start.id_prefix).collect();
     let max_events = i64::try_from(SPAN_MAX).unwrap_or(i64::MAX);
@@ -189,7 +189,7 @@ pub(crate) async fn split_large(transaction: &mut HeldTransaction, spans: &[Span
 }
 
 /// Merges adjacent spans that have lost so many events that they fit into one.
-pub(crate) async fn merge_small(transaction: &mut HeldTransaction) -> Result<(), Error> {
+pub(crate) async fn merge_small(transaction: &mut OpenTransaction) -> Result<(), Error> {
     let (grown, gone) = sums::join(transaction.query(ALL_SPANS, &[]).await?.iter().map(read_span));
 
     let (times, prefixes): (Vec<i64>, Vec<i64>) =
@@ -205,7 +205,7 @@ pub(crate) async fn merge_small(transaction: &mut HeldTransaction) -> Result<(),
 }
 
 /// Inserts or replaces spans.
-async fn put(transaction: &mut HeldTransaction, spans: &[(SpanStart, SpanSum)]) -> Result<(), Error> {
+async fn put(transaction: &mut OpenTransaction, spans: &[(SpanStart, SpanSum)]) -> Result<(), Error> {
     let mut parameters = Parameters::default();
     let columns = unnest_spans(spans, &mut parameters);
     let sql = format!(
@@ -219,7 +219,7 @@ async fn put(transaction: &mut HeldTransaction, spans: &[(SpanStart, SpanSum)]) 
 /// Compares a page of spans with their events, beginning at `start`. With `repair`, it rewrites the wrong
 /// ones. Returns the problems, and the start of the next page.
 pub(crate) async fn check(
-    transaction: &mut HeldTransaction,
+    transaction: &mut OpenTransaction,
     start: SpanStart,
     repair: bool,
 ) -> Result<(Vec<String>, Option<SpanStart>), Error> {
@@ -270,7 +270,7 @@ fn read_span(row: &Row) -> (SpanStart, SpanSum) {
 
 /// The events of each range.
 async fn read_events(
-    transaction: &mut HeldTransaction,
+    transaction: &mut OpenTransaction,
     ranges: &[SpanBounds],
 ) -> Result<Vec<SpanEvents>, Error> {
     // An `id_order` is the bitwise complement of an id prefix.

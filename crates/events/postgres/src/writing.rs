@@ -29,7 +29,7 @@ use std::{
     time::Instant,
 };
 
-use esker_db_postgres::{Error, HeldTransaction, TransactionMode, begin_with_queries};
+use esker_db_postgres::{Error, OpenTransaction, TransactionMode, begin_with_queries};
 use esker_events_api::{Change, indexes::IndexStates, sums::SpanStart};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio_postgres::Row;
@@ -104,7 +104,7 @@ const LARGE_UPLOAD: usize = 64 << 10;
 ///
 /// `T` is normally the transaction itself. If a caller owns the transaction, `T` is a borrow of it during each call,
 /// and `()` between the calls.
-struct WriteTurn<'w, T = HeldTransaction> {
+struct WriteTurn<'w, T = OpenTransaction> {
     shared: &'w SharedState,
     transaction: T,
     /// The newest offset before the turn.

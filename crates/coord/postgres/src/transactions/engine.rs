@@ -5,7 +5,7 @@ use std::any::Any;
 use esker_coord_api::{
     BoxFuture, Engine as _, EngineEffects, EngineTransaction, ForeignTransaction, Result, TransactionEngine,
 };
-use esker_db_postgres::HeldTransaction;
+use esker_db_postgres::OpenTransaction;
 
 use crate::{
     PostgresEngine,
@@ -23,7 +23,7 @@ impl TransactionEngine for PostgresEngine {
 
     fn continue_held(&self, held: Box<dyn Any + Send>) -> Option<Box<dyn EngineTransaction>> {
         // Only a transaction of this engine's own database handle can be continued.
-        let held = held.downcast::<HeldTransaction>().ok();
+        let held = held.downcast::<OpenTransaction>().ok();
         let held = held.filter(|held| held.is_of(&self.database))?;
         Some(Box::new(PostgresTransaction::on(*held)))
     }

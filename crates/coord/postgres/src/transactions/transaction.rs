@@ -9,7 +9,7 @@ use esker_coord_api::{
     BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, EngineEffects, EngineTransaction, Job, LocalName,
     Name, NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent, channels,
 };
-use esker_db_postgres::HeldTransaction;
+use esker_db_postgres::OpenTransaction;
 use tokio_postgres::{Client, types::Type};
 
 use crate::{
@@ -42,7 +42,7 @@ const LOCK_CONSUMER: &str = "SELECT {schema}.lock_consumer($1, $2)";
 /// stream, or saves an offset beyond its end.
 pub struct PostgresTransaction {
     /// The open database transaction, on a connection of its own. Its `wake` takes effect at the commit.
-    held: HeldTransaction,
+    held: OpenTransaction,
     kept_back: BTreeMap<Name, Vec<LateEvent>>,
 }
 
@@ -50,7 +50,7 @@ impl PostgresTransaction {
     /// Adds coordination's side effects to a transaction in which other components write too. The database must have
     /// been opened with [`SCHEMA`](crate::SCHEMA) among its schemas. Commit through [`EngineTransaction::commit`],
     /// which stores the events.
-    pub fn on(held: HeldTransaction) -> Self {
+    pub fn on(held: OpenTransaction) -> Self {
         Self {
             held,
             kept_back: BTreeMap::new(),
@@ -63,11 +63,11 @@ impl PostgresTransaction {
     }
 
     /// The transaction of the database handle, for other components.
-    pub fn held_mut(&mut self) -> &mut HeldTransaction {
+    pub fn held_mut(&mut self) -> &mut OpenTransaction {
         &mut self.held
     }
 
-    /// The connection of the transaction, for the caller's own statements (CT-02): see [`HeldTransaction::client`].
+    /// The connection of the transaction, for the caller's own statements (CT-02): see [`OpenTransaction::client`].
     pub fn client(&self) -> Result<&Client, Error> {
         self.held.check_open()?;
         Ok(self.held.client()?)

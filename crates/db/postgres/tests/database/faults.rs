@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use esker_db_postgres::{
-    Database, Error, HeldTransaction, Options, Outcome, Parameter, tokio_postgres::types::Type,
+    Database, Error, OpenTransaction, Options, Outcome, Parameter, tokio_postgres::types::Type,
 };
 use esker_testing::{poll_while, postgres, wire::Wire};
 
@@ -11,7 +11,7 @@ use crate::support::{NOTES, notes, open};
 
 const INSERT: &str = "INSERT INTO {schema}.notes VALUES ($1)";
 
-async fn insert(transaction: &mut HeldTransaction, text: &str) -> Result<(), Error> {
+async fn insert(transaction: &mut OpenTransaction, text: &str) -> Result<(), Error> {
     transaction.query(INSERT, &[(&text, Type::TEXT)]).await.map(drop)
 }
 

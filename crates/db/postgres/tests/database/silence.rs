@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use esker_db_postgres::{
-    Channel, Database, HeldTransaction, Options, Outcome, Parameter, TransactionMode, answer_timeout,
+    Channel, Database, OpenTransaction, Options, Outcome, Parameter, TransactionMode, answer_timeout,
     begin_short_waiting, begin_with_queries, hold_longer,
     tokio_postgres::{Client, Row, types::Type},
     was_too_slow,
@@ -78,7 +78,7 @@ fn text(rows: &[Row]) -> &str {
     rows[0].get(0)
 }
 
-async fn limits_of(mut transaction: HeldTransaction) -> String {
+async fn limits_of(mut transaction: OpenTransaction) -> String {
     text(&transaction.query(LIMITS, &[]).await.unwrap()).to_owned()
 }
 

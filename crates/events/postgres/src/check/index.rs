@@ -13,7 +13,7 @@ mod own_row;
 
 use std::{collections::HashMap, sync::Arc};
 
-use esker_db_postgres::{Error as DatabaseError, HeldTransaction};
+use esker_db_postgres::{Error as DatabaseError, OpenTransaction};
 use esker_events_api::{
     BatchFacts, Check, Error,
     check::{Examined, Incomplete, IndexRow, Tables, forbidden},
@@ -260,7 +260,7 @@ impl CheckedTables<'_> {
 
 /// Reads the events with these offsets, each with its stored own row, by `seq`. Damaged events are left out.
 async fn read_events(
-    transaction: &mut HeldTransaction,
+    transaction: &mut OpenTransaction,
     seqs: &[i64],
     SharedState { secret, damage, .. }: &SharedState,
 ) -> Result<HashMap<i64, (IndexRow, Event)>, DatabaseError> {
@@ -277,7 +277,7 @@ async fn read_events(
 
 /// Those of the rows that the tables do not have.
 async fn missing_rows(
-    transaction: &mut HeldTransaction,
+    transaction: &mut OpenTransaction,
     rows: &[IndexRow],
 ) -> Result<Vec<IndexRow>, DatabaseError> {
     let mut missing = Vec::new();
@@ -293,7 +293,7 @@ async fn missing_rows(
 
 /// Runs data-changing statements together as one `WITH` statement, if there are any.
 async fn execute_parts(
-    transaction: &mut HeldTransaction,
+    transaction: &mut OpenTransaction,
     parts: &[String],
     parameters: &Parameters<'_>,
 ) -> Result<(), DatabaseError> {

@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 
-use esker_db_postgres::{Error, HeldTransaction};
+use esker_db_postgres::{Error, OpenTransaction};
 use esker_events_api::{
     CheckReport, Part, Reporter,
     check::{LoggedRemoval, found},
@@ -100,7 +100,7 @@ pub(super) async fn check(shared: &SharedState, repair: bool, report: Reporter<'
 }
 
 /// Looks up the events that these removals name, and returns the offset of each that is stored, by id.
-async fn stored(snapshot: &mut HeldTransaction, removals: &[Row]) -> Result<HashMap<[u8; 32], i64>, Error> {
+async fn stored(snapshot: &mut OpenTransaction, removals: &[Row]) -> Result<HashMap<[u8; 32], i64>, Error> {
     let ids = removals
         .iter()
         .filter_map(|row| row.get::<_, &[u8]>(1).try_into().ok());

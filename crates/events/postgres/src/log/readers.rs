@@ -1,6 +1,6 @@
 //! What the log's readers save under their names: the positions of consumers, and opaque states.
 
-use esker_db_postgres::{Database, Error, HeldTransaction};
+use esker_db_postgres::{Database, Error, OpenTransaction};
 use esker_events_api::LogPosition;
 use tokio_postgres::{Row, types::Type};
 
@@ -40,7 +40,7 @@ pub(crate) async fn position_of(database: &Database, consumer: &str) -> Result<O
 
 /// Saves a consumer's position, unless it has saved a later one.
 pub(crate) async fn save_position(
-    transaction: &mut HeldTransaction,
+    transaction: &mut OpenTransaction,
     consumer: &str,
     position: LogPosition,
 ) -> Result<(), Error> {

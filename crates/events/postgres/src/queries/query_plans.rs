@@ -1,6 +1,6 @@
 //! Asserts that Postgres answers every scan with a search of its own index, in the order of that index (STORE-F09).
 
-use esker_db_postgres::{Database, HeldTransaction, Options};
+use esker_db_postgres::{Database, OpenTransaction, Options};
 use esker_events_api::keys::Secret;
 use esker_nostr::{Filter, Keys};
 use esker_testing::postgres;
@@ -270,7 +270,7 @@ async fn store_f09_a_filter_without_kinds_searches_most_kinds_of_an_author_once(
 }
 
 /// The rows of lists that the session has read.
-async fn rows_read(transaction: &mut HeldTransaction) -> i64 {
+async fn rows_read(transaction: &mut OpenTransaction) -> i64 {
     let read = "SELECT pg_stat_get_xact_tuples_fetched('{schema}.event_lists'::regclass)";
     transaction.query(read, &[]).await.unwrap()[0].get(0)
 }

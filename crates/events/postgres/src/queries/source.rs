@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use esker_db_postgres::{Error, HeldTransaction, Planner};
+use esker_db_postgres::{Error, OpenTransaction, Planner};
 use esker_events_api::keys::Key;
 use tokio_postgres::Row;
 
@@ -22,7 +22,7 @@ pub(crate) enum Source<'s> {
     /// The connections of the pools.
     Pool(PoolSource<'s>),
     /// The transaction of a write, so that the query sees that write's changes. It has no time budget.
-    Write(&'s mut HeldTransaction),
+    Write(&'s mut OpenTransaction),
 }
 
 /// The primary and its replicas, for one round of a query.

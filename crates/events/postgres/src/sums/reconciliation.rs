@@ -1,7 +1,7 @@
 //! Answers the messages of a reconciliation (NIP-77) from the stored sums, and reads only the spans whose events an
 //! answer needs.
 
-use esker_db_postgres::{Database, Error, HeldTransaction};
+use esker_db_postgres::{Database, Error, OpenTransaction};
 use esker_events_api::Reconcile;
 use esker_nostr::negentropy::{Answer, Item, NegentropyError, Set, Step};
 use tokio_postgres::{Row, types::Type};
@@ -68,7 +68,7 @@ pub(crate) async fn answer(
 /// If that list has all private kinds, `request.sum` subtracts each span's private sum. Then `request.counts` is false
 /// for those kinds, so that their events are not subtracted twice.
 async fn hidden_events(
-    snapshot: &mut HeldTransaction,
+    snapshot: &mut OpenTransaction,
     request: &Reconcile,
     expired_by: Option<i64>,
 ) -> Result<Vec<Item>, Error> {

@@ -5,7 +5,7 @@
 
 use std::{borrow::BorrowMut, collections::HashSet, sync::Arc};
 
-use esker_db_postgres::{Error, HeldTransaction};
+use esker_db_postgres::{Error, OpenTransaction};
 use esker_events_api::{
     Reason, Targets,
     audience::{Assignment, Moved, PendingMoves},
@@ -48,7 +48,7 @@ impl SharedState {
     }
 }
 
-impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
+impl<T: BorrowMut<OpenTransaction> + Send> WriteTurn<'_, T> {
     /// Records in the store that it assigns audiences, unless it does so already.
     pub(super) async fn switch_on_audiences(&mut self) -> Result<(), Error> {
         if !self.has_audiences {

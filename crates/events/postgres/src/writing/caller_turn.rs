@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use esker_db_postgres::{Error as DatabaseError, HeldTransaction, hold_longer};
+use esker_db_postgres::{Error as DatabaseError, OpenTransaction, hold_longer};
 use esker_events_api::{
     BoxFuture, Error, Outcome, Progress, Reason,
     turn::{Begun, EngineTurn, Lent, lent},
@@ -40,7 +40,7 @@ pub(crate) async fn begin(shared: &SharedState) -> Result<Begun<'_>, Error> {
 impl<'w> PausedTurn<'w> {
     /// Takes the turn out of `self`, and attaches the lent transaction. Only `pause` puts it back, so a call that fails
     /// in between ends the turn.
-    fn resume<'t>(&mut self, held: Lent<'t>) -> Result<WriteTurn<'w, &'t mut HeldTransaction>, Error> {
+    fn resume<'t>(&mut self, held: Lent<'t>) -> Result<WriteTurn<'w, &'t mut OpenTransaction>, Error> {
         let turn = self
             .0
             .take()
@@ -49,7 +49,7 @@ impl<'w> PausedTurn<'w> {
     }
 
     /// Writes the batch, so that the next call sees it. Then detaches the transaction, and puts the turn back.
-    async fn pause(&mut self, mut turn: WriteTurn<'w, &mut HeldTransaction>) -> Result<(), DatabaseError> {
+    async fn pause(&mut self, mut turn: WriteTurn<'w, &mut OpenTransaction>) -> Result<(), DatabaseError> {
         if let Some((sql, parameters)) = turn.batch.statement() {
             let rows = turn.transaction.query(&sql, &parameters.list()).await?;
             turn.shared.writes.replace_large_spans(sums::too_large(&rows));
@@ -105,7 +105,7 @@ impl EngineTurn for PausedTurn<'_> {
     ) -> BoxFuture<'t, Result<(), Error>> {
         Box::pin(async move {
             // A state is a named blob, and `None` removes it. It is no part of the batch, so it is written directly.
-            let held = lent::<HeldTransaction>(held)?;
+            let held = lent::<OpenTransaction>(held)?;
             let name = (&name as _, Type::TEXT);
             let saved = match &state {
                 Some(state) => held.query(SAVE_STATE, &[name, (state, Type::BYTEA)]).await,

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use esker_db_postgres::{Error, HeldTransaction, Parameter};
+use esker_db_postgres::{Error, OpenTransaction, Parameter};
 use esker_events_api::{
     Address, FactsRequest,
     facts::UnreadableRequest,
@@ -88,7 +88,7 @@ pub(crate) struct FetchedFacts {
 
 /// Executes the [`FactsQuery`] for some events, unless the caller has its rows already.
 pub(crate) async fn fetch(
-    transaction: &mut HeldTransaction,
+    transaction: &mut OpenTransaction,
     events: &[Arc<Event>],
     shared: &SharedState,
     prefetched: Option<Vec<Row>>,

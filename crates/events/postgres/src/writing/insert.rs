@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use esker_db_postgres::{Call, Database, Error, HeldTransaction, TransactionMode};
+use esker_db_postgres::{Call, Database, Error, OpenTransaction, TransactionMode};
 use esker_events_api::{
     BatchFacts, Decision, Outcome, Refused,
     audience::{Assignment, PendingMoves},
@@ -133,7 +133,7 @@ impl SharedState {
     }
 }
 
-impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
+impl<T: BorrowMut<OpenTransaction> + Send> WriteTurn<'_, T> {
     /// Decides about the events, and adds their changes to the batch.
     pub(super) async fn insert(&mut self, events: &[Arc<Event>]) -> Result<Vec<Outcome>, Error> {
         let options = &self.shared.options;

@@ -5,7 +5,7 @@
 use std::{borrow::BorrowMut, slice, sync::Arc};
 
 use bytes::Bytes;
-use esker_db_postgres::{Error, HeldTransaction, TransactionMode};
+use esker_db_postgres::{Error, OpenTransaction, TransactionMode};
 use esker_events_api::{
     Address, Outcome, Progress, Reason,
     quarantine::{self, Destination, Held, address_key},
@@ -122,7 +122,7 @@ impl SharedState {
     }
 }
 
-impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
+impl<T: BorrowMut<OpenTransaction> + Send> WriteTurn<'_, T> {
     /// Adds an old version, and drops the oldest at its address beyond the limit (STORE-Q06). It is written before the
     /// batch, so a later request in the same batch deletes it.
     pub(super) async fn put_version(&mut self, old: &Arc<Event>) -> Result<(), Error> {

@@ -5,7 +5,7 @@
 
 use std::borrow::BorrowMut;
 
-use esker_db_postgres::{Error, HeldTransaction};
+use esker_db_postgres::{Error, OpenTransaction};
 use esker_events_api::{Filters, Progress, Query, Reason, admission::Effects};
 use esker_nostr::{Filter, PublicKey, TagCondition, kind};
 use tokio_postgres::types::Type;
@@ -112,7 +112,7 @@ impl SharedState {
     }
 }
 
-impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
+impl<T: BorrowMut<OpenTransaction> + Send> WriteTurn<'_, T> {
     /// Removes all events that a vanish request removes (STORE-D07): the author's own, except gift wraps to
     /// others, and the gift wraps to the author (STORE-W06).
     pub(super) async fn vanish(&mut self, effects: &Effects) -> Result<(), Error> {

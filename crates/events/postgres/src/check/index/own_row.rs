@@ -2,7 +2,7 @@
 //! can then compare and repair them like the row of an index.
 
 use bytes::Bytes;
-use esker_db_postgres::{Error as DatabaseError, HeldTransaction};
+use esker_db_postgres::{Error as DatabaseError, OpenTransaction};
 use esker_events_api::{
     Address,
     check::IndexRow,
@@ -49,7 +49,7 @@ pub(super) fn expected(event: &Event, seq: i64, secret: Secret) -> IndexRow {
 
 /// Writes the correct columns of an event from its expected own row, and rebuilds its list.
 pub(super) async fn repair(
-    transaction: &mut HeldTransaction,
+    transaction: &mut OpenTransaction,
     row: &IndexRow,
     event: &Event,
     secret: Secret,
