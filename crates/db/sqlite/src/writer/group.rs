@@ -17,7 +17,7 @@ struct Group {
 }
 
 impl Group {
-    fn free_places(&self) -> usize {
+    fn spare_capacity(&self) -> usize {
         self.max_writes.saturating_sub(self.writes.len())
     }
 
@@ -50,7 +50,7 @@ impl Writer {
             Err(error) => {
                 // The writes behind the first have waited for the lock as long as it has, and fail with it.
                 group.writes.push(first);
-                while group.free_places() > 0
+                while group.spare_capacity() > 0
                     && let Some(write) = self.next_write()
                 {
                     group.writes.push(write);
@@ -83,11 +83,11 @@ impl Writer {
             }
 
             // Writes that arrived in the meantime join this commit.
-            let free_places = group.free_places();
+            let spare_capacity = group.spare_capacity();
             if self.pending.is_empty() {
-                self.take_waiting(free_places);
+                self.take_waiting(spare_capacity);
             }
-            if free_places > 0 {
+            if spare_capacity > 0 {
                 if self.pending.is_empty() {
                     self.wait_while_flushing();
                 }
