@@ -1,5 +1,6 @@
 """A customer's jobs, cancellations and run-time schedules in Django."""
 
+import json
 import textwrap
 
 from conftest import World
@@ -75,7 +76,7 @@ def test_work_76_a_run_time_schedule_takes_the_present_options_of_its_task(world
         backend.schedule(bill, "bill", "@every 1h")
         """,
     )
-    world.environment["ATTEMPTS"] = "9"
+    world.environment |= {"ATTEMPTS": "9", "PRIORITY": "5"}
     run(
         world,
         """
@@ -85,6 +86,81 @@ def test_work_76_a_run_time_schedule_takes_the_present_options_of_its_task(world
         for job in app.jobs(tenant="ada").jobs:
             task = backend.get_result(backend.result_id(job.id)).task
             assert (task.priority, task.queue_name) == (7, "mails")
+        bills = [backend.result_id(job.id) for job in app.jobs().jobs if job.task == bill.module_path]
+        assert [backend.get_result(id).task.priority for id in bills] == [5, 5]
+        """,
+    )
+
+
+def test_work_76_a_run_time_schedule_has_keywords_and_latest_only_and_overtakes_a_backlog(on_sqlite: World) -> None:
+    run(
+        on_sqlite,
+        """
+        from django.db import connection
+
+        backend.schedule(export, "export", "@every 1h", kwargs={"customer": "ada"}, latest_only=True)
+        app.queue("default").pause()
+        jobs.advance(7200)
+        jobs.run_ready()
+        with connection.cursor() as cursor:
+            cursor.execute("SELECT priority FROM esker_jobs")
+            assert cursor.fetchall() == [(101,)]
+
+        app.queue("default").resume()
+        jobs.run_ready()
+        assert runs == [("ada", "user ada", 2)]
+        """,
+    )
+
+
+def test_work_76_a_run_time_schedule_cannot_take_the_name_of_a_declared_one(on_sqlite: World) -> None:
+    nightly = {"task": "studio.customers.bill", "schedule": "@daily"}
+    on_sqlite.environment["OPTIONS"] = json.dumps({"schedules": {"nightly": nightly}})
+    run(
+        on_sqlite,
+        """
+        with pytest.raises(ValueError, match="TASKS declares a schedule"):
+            backend.schedule(bill, "nightly", "@hourly")
+        """,
+    )
+
+
+def test_work_69_only_the_signed_id_of_a_job_of_the_backend_finds_or_cancels_it(on_sqlite: World) -> None:
+    run(
+        on_sqlite,
+        """
+        from django.core import signing
+        from django.test import override_settings
+        from django_tasks.exceptions import TaskResultDoesNotExist
+
+        result = export.enqueue("ada")
+        job_id = backend.job_id(result.id)
+        with override_settings(SECRET_KEY="of another site"):
+            of_another_site = backend.result_id(job_id)
+
+        for guess in (job_id, str(job_id), signing.Signer().sign(str(job_id)), of_another_site):
+            for call in (backend.get_result, backend.cancel):
+                with pytest.raises(TaskResultDoesNotExist):
+                    call(guess)
+        assert backend.get_result(result.id).args == ["ada"]
+
+        foreign = app.queue("foreign").enqueue(task=export.module_path, args=[], kwargs={})
+        with pytest.raises(TaskResultDoesNotExist):
+            backend.get_result(backend.result_id(foreign.id))
+        """,
+    )
+
+
+def test_work_68_a_database_without_a_backend_keeps_its_transaction_mode(on_sqlite: World) -> None:
+    run(
+        on_sqlite,
+        """
+        from django.db import connections
+
+        connections.settings["other"] = connections.settings["default"] | {"NAME": "other.db"}
+        for alias, mode in [("default", "IMMEDIATE"), ("other", None)]:
+            connections[alias].ensure_connection()
+            assert connections[alias].transaction_mode == mode
         """,
     )
 

@@ -228,6 +228,17 @@ def test_work_52_python_asks_for_one_batch_ahead_in_a_backlog(on_sqlite, monkeyp
     assert (offsets(events, 744), sent.count("more")) == ([*range(257, 1001)], 5)
 
 
+@pytest.mark.parametrize(("count", "requests"), [(63, 1), (64, 2)])
+def test_work_52_python_asks_ahead_from_a_batch_of_64_events_on(on_sqlite, monkeypatch, count, requests):
+    app, sent = on_sqlite.app, []
+    app.publish_many("s", range(count))
+    post = app._channel().post
+    monkeypatch.setattr(app._channel(), "post", lambda tag, message: [sent.append(message[0]), post(tag, message)])
+
+    with app.subscribe("s") as events:
+        assert (next(events).offset, sent.count("more")) == (1, requests)
+
+
 def test_work_52_subscriptions_do_not_count_as_open_requests(on_sqlite):
     readers = range(1, 10_002)
     with conversation(on_sqlite) as (send, receive):

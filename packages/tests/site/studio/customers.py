@@ -1,4 +1,4 @@
-"""Tasks whose tenant and keys depend on their arguments. `ATTEMPTS` stands for a deploy."""
+"""Tasks whose tenant and keys depend on their arguments. `ATTEMPTS` and `PRIORITY` stand for a deploy."""
 
 import os
 
@@ -27,7 +27,7 @@ def welcome(customer: str) -> None:
     runs.append(("welcome", esker.job().unique_key, 0))
 
 
-@task
+@task(priority=int(os.environ.get("PRIORITY", "0")))
 @options(idempotency_key_from=lambda: "once")
 def bill() -> None:
     runs.append(("bill", None, 0))
