@@ -88,6 +88,30 @@ def test_work_80_requests_that_wait_for_the_store_make_the_program_wait(on_sqlit
         assert all('"ok"' in process.stdout.readline() for _ in range(count))
 
 
+def test_work_80_requests_that_wait_for_the_program_do_not_keep_it_from_being_read(on_sqlite: World) -> None:
+    with connected(on_sqlite) as (_, requests):
+        for number in (1, 2):
+            requests.sendall(line(f"d{number}", "listen", channel="news").rstrip().ljust(16 * MIB) + b"\n")
+            assert requests.recv(100).startswith(f'r{number} {{"ok"'.encode())
+
+        requests.sendall(line("d3", "newest_offset", stream="s"))
+        assert requests.recv(100) == b'r3 {"ok":{"value":0}}\n'
+
+
+def test_work_77_many_subscriptions_get_a_large_event_in_bounded_memory(on_sqlite: World) -> None:
+    count = 300
+
+    with connected(on_sqlite) as (process, requests):
+        assert process.stdout
+        for number in range(count):
+            requests.sendall(line(f"r{number}", "subscribe", stream="large") + line(f"r{number}", "more"))
+            assert '"ok"' in process.stdout.readline()
+        on_sqlite.app.publish("large", "x" * MIB)
+
+        assert all(len(process.stdout.readline()) > MIB for _ in range(count))
+        assert number_in(Path(f"/proc/{process.pid}/status"), "VmHWM") << 10 < count * MIB // 2
+
+
 def test_work_81_only_the_next_answer_after_a_d_is_direct(on_sqlite: World) -> None:
     with connected(on_sqlite) as (process, requests), requests.makefile() as direct:
         assert process.stdout

@@ -240,3 +240,49 @@ def test_work_41_a_test_calls_the_hooks_around_its_jobs(on_sqlite):
         asyncio.run(run(jobs))
         jobs.run_ready()
     assert [name for name, _ in calls[3:]] == ["start", "stop"]
+
+
+SLOW_HOOK = """
+import os, time
+import esker
+
+app = esker.App(os.environ["DATABASE_URL"])
+
+def log(line):
+    with open("log", "a") as file:
+        print(line, file=file)
+
+@app.on_error
+def wait(failure):
+    log(f"hook {failure.job_id}")
+    while not os.path.exists("go"):
+        time.sleep(0.01)
+
+@app.task
+async def fail(text):
+    log("run")
+    raise esker.Fail("no")
+
+if __name__ == "__main__":
+    app.work("--processes=1")
+"""
+
+
+def test_work_78_no_handler_starts_until_a_hook_has_finished_a_report_of_16_mib(on_sqlite):
+    (on_sqlite.folder / "slow_hook.py").write_text(SLOW_HOOK)
+    on_sqlite.app.migrate()
+    # Only SQL takes so large a payload.
+    with on_sqlite.connect() as connection:
+        on_sqlite.app.queue("fail").using(connection).enqueue(text="x" * (16 << 20))
+        connection.commit()
+    on_sqlite.start(sys.executable, "slow_hook.py")
+    until(lambda: "hook 1" in on_sqlite.read())
+
+    second = on_sqlite.enqueue("fail", text="")
+    until(lambda: second.status().state != "pending")
+    # Other work gives the worker the time to start the handler, if it would.
+    on_sqlite.esker("queue", "list")
+    assert on_sqlite.read() == ["run", "hook 1"]
+
+    on_sqlite.touch("go")
+    until(lambda: on_sqlite.read() == ["run", "hook 1", "run", "hook 2"])

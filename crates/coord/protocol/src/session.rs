@@ -270,3 +270,68 @@ impl Session<'_> {
         self.link.answer(tag, &Outgoing::Ok { value }, AnswerSize::Large);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::Request;
+
+    /// Each line has the kind of a request, and its body.
+    const REQUESTS: &str = r#"
+        enqueue {"queue":"q","payload":1}
+        enqueue_or_find {"queue":"q","payload":1}
+        enqueue_jobs {"queue":"q","payloads":[1]}
+        jobs {"queue":"q","state":"ready","limit":1}
+        list_jobs {}
+        redrive_all {"queue":"q"}
+        outcome {"queue":"q","id":1}
+        status {"queue":"q","id":1}
+        cancel {"queue":"q","id":1}
+        signal {"queue":"q","id":1,"name":"n","value":1}
+        send {"queue":"q","id":1,"name":"n","value":1}
+        get_schedule {"name":"n"}
+        list_schedules {}
+        publish {"stream":"s","payload":1}
+        publish_events {"stream":"s","payloads":[1]}
+        read {"stream":"s","limit":1}
+        save_offset {"stream":"s","consumer":"c","offset":1}
+        advance_offset {"stream":"s","consumer":"c","new_offset":1}
+        trim {"stream":"s","offset":1}
+        notify {"channel":"c"}
+        listen {"channel":"c"}
+        lock {"name":"n","ttl":1}
+        run_ready {"queues":[]}"#;
+
+    /// The kinds of requests for which a condition holds, with spaces between them.
+    fn kinds_with(condition: fn(&Request) -> bool) -> String {
+        let mut kinds = Vec::new();
+        for line in REQUESTS.trim().lines() {
+            let (kind, body) = line.trim().split_once(' ').unwrap();
+            let request: Request = serde_json::from_str(&format!(r#"{{"{kind}":{body}}}"#)).unwrap();
+            if condition(&request) {
+                kinds.push(kind);
+            }
+        }
+        kinds.join(" ")
+    }
+
+    #[test]
+    fn work_80_only_requests_that_can_wait_for_the_program_do_not_count() {
+        assert_eq!(kinds_with(Request::awaits_program), "read listen lock run_ready");
+    }
+
+    #[test]
+    fn work_80_each_answer_with_stored_data_waits_for_room() {
+        assert_eq!(
+            kinds_with(Request::has_large_answer),
+            "jobs list_jobs outcome status get_schedule list_schedules read"
+        );
+    }
+
+    #[test]
+    fn db_80_only_single_writes_may_block_the_thread() {
+        assert_eq!(
+            kinds_with(Request::is_short_write),
+            "enqueue enqueue_or_find signal send publish save_offset advance_offset notify lock"
+        );
+    }
+}
