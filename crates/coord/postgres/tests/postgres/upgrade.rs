@@ -50,6 +50,13 @@ async fn open(database: &Database) -> Store {
     database.open_ready(options).await
 }
 
+/// The first column of each row.
+async fn texts(database: &Database, query: &str) -> Vec<String> {
+    let client = database.client().await;
+    let rows = client.query(query, &[]).await.unwrap();
+    rows.iter().map(|row| row.get(0)).collect()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
 async fn cx_09_tables_of_version_3_are_upgraded_with_their_rows() {
@@ -216,6 +223,71 @@ async fn db_67_an_upgrade_is_refused_while_an_older_worker_is_alive() {
     let crash = "UPDATE esker.workers SET seen_at = seen_at - 91";
     client.batch_execute(crash).await.unwrap();
     open(&database).await.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn db_67_each_entry_within_90_seconds_of_the_clock_counts() {
+    // The clock goes on during the statement, so two of the ages have a margin.
+    let query = format!(
+        "WITH entries (description, seen_at) AS (
+            SELECT json_build_object('name', name)::text, floor(date_part('epoch', now()))::bigint - age_s
+            FROM (VALUES ('silent', 80), ('crashed', 91), ('ahead', -90), ('far ahead', -110)) w (name, age_s))
+        {}",
+        SCHEMA.workers.unwrap().live.replace("{schema}.workers", "entries")
+    );
+    let workers = texts(&Database::new(), &query).await;
+
+    let names: Vec<_> = workers
+        .iter()
+        .map(|worker| worker.split(',').next().unwrap())
+        .collect();
+    assert_eq!(
+        names,
+        [
+            "the worker ahead on an unknown host",
+            "the worker silent on an unknown host"
+        ]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn db_70_the_report_counts_all_and_names_ten_but_no_paused_schedule_or_consumer_without_a_gap() {
+    let database = Database::new();
+    let store = open(&database).await;
+    for number in 0..12 {
+        let name = format!("s{number:02}");
+        store.schedule(&name, "@every 1m", "q", "{}").await.unwrap();
+    }
+    assert!(store.pause_schedule("s00").await.unwrap());
+
+    // Each stream loses its first two events.
+    for (name, events, consumer, offset) in [
+        ("orders", 4, "behind", 1),
+        ("mails", 4, "at the edge", 2),
+        ("emptied", 2, "at the end", 2),
+    ] {
+        let stream = store.stream(name).unwrap();
+        stream.publish_batch(vec!["x"; events]).await.unwrap();
+        stream.save_offset(consumer, offset).await.unwrap();
+        assert_eq!(stream.trim_to(2).await.unwrap(), 2);
+    }
+    store.close().await;
+
+    let report = SCHEMA.upgrade_report.unwrap().replace("{schema}", "esker");
+    let mut lines = texts(&database, &report).await;
+    lines.sort();
+    let [consumers, schedules] = &lines[..] else {
+        panic!("{lines:?}")
+    };
+    assert!(
+        consumers.starts_with("1 consumers") && consumers.ends_with(": behind of orders"),
+        "{consumers}"
+    );
+    assert!(schedules.starts_with("11 schedules"), "{schedules}");
+    let named = (0..12).filter(|number| schedules.contains(&format!("s{number:02}")));
+    assert!(named.eq(1..=10), "{schedules}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -44,6 +44,13 @@ fn name(name: &str) -> Name {
     Name::new(name).unwrap()
 }
 
+/// The first column of each row.
+fn texts(conn: &Connection, query: &str) -> Vec<String> {
+    let mut query = conn.prepare(query).unwrap();
+    let rows = query.query_map([], |row| row.get(0)).unwrap();
+    rows.collect::<Result<_, _>>().unwrap()
+}
+
 /// The schema without comments, quotes and layout. `ALTER TABLE` quotes new names, and keeps old comments.
 fn schema(path: &Path) -> Vec<(String, String, String)> {
     let conn = Connection::open(path).unwrap();
@@ -304,6 +311,69 @@ async fn db_67_an_upgrade_is_refused_while_an_older_worker_is_alive() {
         .unwrap();
     file.execute_batch(&format!("BEGIN; {script} ROLLBACK")).unwrap();
     upgrade(&path).unwrap().close().await;
+}
+
+#[test]
+fn db_67_each_entry_within_90_seconds_of_the_clock_counts() {
+    // One statement reads the clock only once. The entries stand in for the registry's table.
+    let query = format!(
+        "WITH esker_workers (description, seen_at) AS (
+            SELECT json_object('name', column1), unixepoch() - column2
+            FROM (VALUES ('silent', 90), ('crashed', 91), ('ahead', -90), ('far ahead', -91)))
+        {}",
+        SCHEMA.workers.unwrap().live
+    );
+    let workers = texts(&Connection::open_in_memory().unwrap(), &query);
+
+    let names: Vec<_> = workers
+        .iter()
+        .map(|worker| worker.split(',').next().unwrap())
+        .collect();
+    assert_eq!(
+        names,
+        [
+            "the worker ahead on an unknown host",
+            "the worker silent on an unknown host"
+        ]
+    );
+}
+
+#[tokio::test]
+async fn db_70_the_report_counts_all_and_names_ten_but_no_paused_schedule_or_consumer_without_a_gap() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("new.db");
+    let (_, store) = open(&path);
+    for number in 0..12 {
+        let name = format!("s{number:02}");
+        store.schedule(&name, "@every 1m", "q", "{}").await.unwrap();
+    }
+    assert!(store.pause_schedule("s00").await.unwrap());
+
+    // Each stream loses its first two events.
+    for (name, events, consumer, offset) in [
+        ("orders", 4, "behind", 1),
+        ("mails", 4, "at the edge", 2),
+        ("emptied", 2, "at the end", 2),
+    ] {
+        let stream = store.stream(name).unwrap();
+        stream.publish_batch(vec!["x"; events]).await.unwrap();
+        stream.save_offset(consumer, offset).await.unwrap();
+        assert_eq!(stream.trim_to(2).await.unwrap(), 2);
+    }
+    store.close().await;
+
+    let mut lines = texts(&Connection::open(&path).unwrap(), SCHEMA.upgrade_report.unwrap());
+    lines.sort();
+    let [consumers, schedules] = &lines[..] else {
+        panic!("{lines:?}")
+    };
+    assert!(
+        consumers.starts_with("1 consumers") && consumers.ends_with(": behind of orders"),
+        "{consumers}"
+    );
+    assert!(schedules.starts_with("11 schedules"), "{schedules}");
+    let named = (0..12).filter(|number| schedules.contains(&format!("s{number:02}")));
+    assert!(named.eq(1..=10), "{schedules}");
 }
 
 #[tokio::test]

@@ -74,7 +74,16 @@ async fn db_71_a_commit_waits_for_its_flush_unless_the_url_turns_that_off() {
         assert_eq!(text(handle.write(SHOW, &[]).await), expected, "{url}");
         let mut transaction = handle.begin().await.unwrap();
         assert_eq!(text(transaction.query(SHOW, &[]).await), expected, "{url}");
+        transaction.commit().await.unwrap();
+
+        let mut short = handle.begin_short().await.unwrap();
+        assert_eq!(text(short.query(SHOW, &[]).await), expected, "{url}");
     }
+
+    // The pooler's other clients get the session as it was.
+    let app = postgres::connect(&pooler.url()).await.unwrap();
+    let rows = app.query_typed(SHOW, &[]).await.unwrap();
+    assert_eq!(rows[0].get::<_, &str>(0), "off");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -223,6 +223,15 @@ async fn db_40_the_server_frees_the_locks_of_a_process_that_stops_reading_an_ans
 #[tokio::test(flavor = "multi_thread")]
 #[cfg(target_os = "linux")]
 #[ignore = "needs PostgreSQL"]
+async fn db_40_the_time_to_read_an_answer_follows_the_silence_timeout_of_the_url() {
+    let database = postgres::Database::new();
+    let handle = open(&database.url(), "7s").await;
+    assert_eq!(limits_of(handle.begin_short().await.unwrap()).await, "7s 21000");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg(target_os = "linux")]
+#[ignore = "needs PostgreSQL"]
 async fn db_40_the_server_ends_a_listener_that_stops_reading_notifications() {
     let database = postgres::Database::new();
     let wire = Wire::to(&database.url());

@@ -90,3 +90,10 @@ async fn db_80_a_removed_log_is_detected() {
     fs::remove_file(with_suffix(&fx.path(), "-wal")).unwrap();
     assert!(matches!(write(&fx.db, true).await, Err(Error::Replaced(_))));
 }
+
+#[tokio::test]
+async fn db_80_a_write_after_one_that_may_block_does_not_inherit_that() {
+    let fx = Fixture::new();
+    write_until_lent(&fx.db).await;
+    assert!(!esker_db_api::may_block());
+}
