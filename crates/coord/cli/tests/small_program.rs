@@ -4,6 +4,7 @@
 
 #[cfg(feature = "postgres")]
 mod hosted;
+mod operating;
 
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use esker_coord_runtime::{JobError, NewJob, Queue, Rate, Repeat, SettingsChange, Start};
 
-use super::{Order, add_dead_job, count_dead, dead_order, open, open_with_clock};
+use super::{Order, add_dead_job, count_dead, dead_order, open, open_with_clock, run_until_dead};
 
 const DEAD: &str = "?queue=q&state=dead";
 
@@ -158,6 +158,11 @@ async fn ci_31_a_pause_names_its_queue_or_schedule_and_a_repeat_says_so() {
             "Paused the schedule nightly.",
             "was paused already",
         ),
+        (
+            "action=resume_schedule&name=nightly",
+            "Resumed the schedule nightly.",
+            "the schedule nightly was resumed already",
+        ),
     ] {
         browser.submits("", form, &[done]).await;
         browser.submits("", form, &[repeated]).await;
@@ -251,4 +256,190 @@ async fn ci_35_a_signal_arrives_once_with_all_its_digits() {
         steps[0].value.as_ref().unwrap().as_bytes(),
         format!("[ {NUMBER}]").as_bytes()
     );
+}
+
+/// Returns `true` if the notice of an action says that it has left something out.
+fn has_warning(page: &str) -> bool {
+    page.contains("warning\" role=\"status\"")
+}
+
+#[tokio::test]
+async fn ci_31_a_bulk_action_counts_the_jobs_that_were_gone_already_and_then_warns() {
+    for (is_one_gone, notice) in [
+        (false, "3 retried."),
+        (true, "2 retried. Retried or deleted already: 1."),
+    ] {
+        let (_store, queue, mut browser) = open("q").await;
+        for _ in 0..3 {
+            add_dead_job(&queue).await;
+        }
+        let form = browser.form(DEAD, "Retry all").await;
+        if is_one_gone {
+            assert!(queue.delete_dead(2).await.unwrap());
+        }
+
+        let page = browser.submits(DEAD, &form, &[notice]).await;
+        assert_eq!(has_warning(&page), is_one_gone, "{page}");
+    }
+}
+
+#[tokio::test]
+async fn ci_30_the_later_death_of_a_job_that_was_not_counted_stops_no_bulk_action() {
+    let (store, clock, mut browser) = open_with_clock();
+    let queue = store.inspected_queue("q").unwrap();
+    add_dead_job(&queue).await;
+    let form = browser.form(DEAD, "Retry all").await;
+
+    clock.advance(1);
+    add_dead_job(&queue).await;
+
+    browser.submits(DEAD, &form, &["1 retried."]).await;
+    assert_eq!(count_dead(&store).await, 1);
+}
+
+#[tokio::test]
+async fn ci_30_a_form_with_an_invalid_list_of_jobs_deletes_none() {
+    let (store, queue, mut browser) = open("q").await;
+    add_dead_job(&queue).await;
+
+    for jobs in ["1", "x_0.", "1_x.", "1_0.0_0."] {
+        let form = format!("action=delete&name=q&seen=1000&jobs={jobs}");
+        assert_eq!(browser.presses(&form).await, 400, "{jobs}");
+    }
+    assert_eq!(count_dead(&store).await, 1);
+}
+
+#[tokio::test]
+async fn ci_30_a_confirmed_retry_does_not_apply_to_a_later_death() {
+    const QUESTION: &str = "?queue=orders&job=1&ask=retry";
+    let (store, clock, mut browser) = open_with_clock();
+    let id = dead_order(&store, Order::Refund).await;
+    let form = browser.form(QUESTION, "Retry anyway").await;
+    browser.submits(QUESTION, &form, &["Retried job 1."]).await;
+
+    clock.advance(1);
+    run_until_dead(&store, id, false).await;
+
+    browser.submits(QUESTION, &form, &["has died again"]).await;
+    assert_eq!(count_dead(&store).await, 1);
+}
+
+#[tokio::test]
+async fn ci_30_each_field_of_the_settings_is_set_and_emptied() {
+    let (_store, queue, mut browser) = open("q").await;
+    queue.enqueue("x").await.unwrap();
+    let mut save = async |fields: &str| {
+        let form = format!("action=configure&name=q&{fields}");
+        browser.submits("", &form, &["Saved the settings"]).await;
+        queue.settings().await.unwrap()
+    };
+
+    let set =
+        save("concurrency=+3+&was_concurrency=&fair=on&keep_done=2m&keep_dead=3h&keep_journal=4d").await;
+    assert_eq!((set.concurrency, set.fair), (Some(3), true));
+    assert_eq!(
+        [set.keep_done_s, set.keep_dead_s, set.keep_journal_s],
+        [Some(120), Some(10_800), Some(345_600)]
+    );
+
+    // A browser does not send a check box without a tick.
+    let emptied = save("concurrency=&was_concurrency=3&was_fair=on&keep_dead=&was_keep_dead=3h").await;
+    assert_eq!((emptied.concurrency, emptied.fair), (None, false));
+    assert_eq!([emptied.keep_done_s, emptied.keep_dead_s], [Some(120), None]);
+
+    for (fields, rate) in [
+        ("rate=7", Some(Rate::new(7, 1))),
+        ("period=5m", Some(Rate::new(7, 300))),
+        ("rate=&was_rate=7", None),
+    ] {
+        assert_eq!(save(fields).await.rate, rate, "{fields}");
+    }
+}
+
+#[tokio::test]
+async fn ci_30_a_limit_that_is_out_of_range_comes_back_in_its_form() {
+    let (_store, queue, mut browser) = open("q").await;
+    queue.enqueue("x").await.unwrap();
+
+    let form = "action=configure&name=q&concurrency=0";
+    let (status, page) = browser.send("", Some(form), &[]).await;
+    assert!(
+        status == 400 && page.contains("name=\"concurrency\" value=\"0\""),
+        "{page}"
+    );
+}
+
+#[tokio::test]
+async fn ci_31_an_action_says_why_it_has_changed_nothing() {
+    let (_store, queue, mut browser) = open("q").await;
+    let keyed = NewJob::new("x").unique("key", Repeat::default());
+    queue.enqueue(keyed.clone()).await.unwrap();
+    fail_ready_jobs(&queue).await;
+    queue.enqueue(keyed).await.unwrap();
+
+    for (form, reason) in [
+        (
+            "action=retry_or_ask&name=q&job=1",
+            "job 1 stays dead, because another job has its unique key",
+        ),
+        (
+            "action=retry_or_ask&name=q&job=2",
+            "job 2 was retried or deleted already",
+        ),
+        (
+            "action=signal&name=q&job=9&step=go&value=1",
+            "job 9 has ended already",
+        ),
+        ("action=run_now&name=q&job=9", "job 9 has ended that wait already"),
+        ("action=pause_schedule&name=gone", "the schedule gone was removed"),
+    ] {
+        let page = browser.submits("", form, &[reason]).await;
+        assert!(has_warning(&page), "{page}");
+    }
+}
+
+#[tokio::test]
+async fn ci_31_an_action_that_removes_a_job_leads_from_its_page_to_its_queue() {
+    let (_store, queue, mut browser) = open("q").await;
+    add_dead_job(&queue).await;
+    queue.enqueue_batch(["x"; 2]).await.unwrap();
+
+    for (id, action) in [(1, "delete"), (2, "cancel"), (3, "cancel_without_children")] {
+        let page = format!("?queue=q&job={id}");
+        let form = format!("action={action}&name=q&job={id}");
+        let answer = browser.send(&page, Some(&form), &[]).await;
+        assert_eq!(answer, (303, "?queue=q".to_owned()), "{action}");
+    }
+}
+
+#[tokio::test]
+async fn ci_04_a_parent_is_cancelled_with_its_children_or_alone() {
+    const QUESTION: &str = "?queue=q&job=1&ask=cancel";
+    for (label, keeps_child) in [
+        ("Cancel it with its children", false),
+        ("Cancel only this job", true),
+    ] {
+        let (store, queue, mut browser) = open("q").await;
+        let parts = store.inspected_queue("parts").unwrap();
+        queue.enqueue("x").await.unwrap();
+        let handler = async |job: &esker_coord_runtime::Attempt| {
+            job.spawn("parts", &parts, ["x"]).await?;
+            job.join("parts").await.map(drop)
+        };
+        queue.work_ready(handler).await.unwrap();
+
+        let form = browser.form(QUESTION, label).await;
+        browser.submits(QUESTION, &form, &["Cancelled job 1."]).await;
+        assert_eq!(parts.get_job(2).await.unwrap().is_some(), keeps_child, "{label}");
+    }
+}
+
+#[tokio::test]
+async fn ci_35_a_signal_that_is_not_json_is_refused() {
+    let (_store, queue, mut browser) = open("q").await;
+    let id = queue.enqueue("x").await.unwrap();
+
+    let form = "action=signal&name=q&job=1&step=go&value=yes";
+    assert_eq!(browser.presses(form).await, 400);
+    assert!(queue.steps(id).await.unwrap().is_empty());
 }

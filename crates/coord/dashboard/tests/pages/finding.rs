@@ -33,6 +33,8 @@ async fn ci_29_the_search_lists_the_jobs_of_a_tenant_or_key_in_all_queues() {
         "sheet",
         "With this key",
         "keyed",
+        "Tenant acme",
+        "Unique key acme",
         &older.replace('&', "&amp;"),
     ];
     let first = browser.sees("?search=acme", &shown).await;
@@ -73,6 +75,20 @@ async fn cd_11_pages_stay_small_beside_fifty_thousand_schedules() {
         assert!(page.len() < 200_000, "{query}: {}", page.len());
         assert_eq!(page.matches("@every").count(), schedules, "{query}");
         assert_eq!(page.contains("Next schedules"), schedules == 50, "{query}");
+    }
+}
+
+#[tokio::test]
+async fn cd_11_a_full_page_of_schedules_links_to_the_next_only_if_its_prefix_has_more() {
+    let (store, _, mut browser) = open_with_clock();
+    let names = (0..50).map(|number| format!("user-{number:02}"));
+    for name in names.chain(["weekly".to_owned()]) {
+        store.schedule(&name, "@every 1d", "mails", "{}").await.unwrap();
+    }
+
+    for (query, has_next) in [("?schedules=user", false), ("?schedules=", true)] {
+        let page = browser.sees(query, &["user-49<"]).await;
+        assert_eq!(page.contains("Next schedules"), has_next, "{query}");
     }
 }
 
