@@ -2,6 +2,7 @@
 
 import json
 import os
+import runpy
 import shutil
 import subprocess
 import sys
@@ -191,3 +192,25 @@ def test_rel_07_a_name_can_go_only_if_the_table_of_breaks_has_it(
 
     changelog.write_text(CHANGELOG.format(" | | |\n".join([old_form, *(row.removesuffix(" | | |") for row in rows)])))
     assert check(["kept"], record, changelog, ESKER_TEST_NAMES="").returncode == 0
+
+
+def test_rel_07_a_list_without_names_fails_and_replaces_no_record(tmp_path: Path) -> None:
+    record = tmp_path / "record.txt"
+    record.write_text("kept\n")
+
+    assert check([], record, ESKER_TEST_NAMES="record").returncode == 1
+    assert record.read_text() == "kept\n"
+
+
+def test_rel_08_only_code_in_the_user_docs_and_the_newest_changes_counts_as_shown(tmp_path: Path) -> None:
+    for name, text in {
+        "README.md": "prose `inline` between\n```\nfenced\n```\n",
+        "docs/jobs/guide.md": "`guide`",
+        "docs/internals/design.md": "`internal`",
+        "CHANGELOG.md": "# Changelog\n\n## 0.3.0\n\n`newest`\n\n## 0.2.0\n\n`earlier`\n",
+    }.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+
+    shown = runpy.run_path(str(COMPATIBILITY / "shown.py"))["shown"]
+    assert shown(tmp_path) == {"inline", "fenced", "guide", "newest"}
