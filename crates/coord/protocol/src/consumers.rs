@@ -229,9 +229,11 @@ impl BatchRun<'_> {
                         *stack = Some(found);
                         continue;
                     }
-                    // These messages tell what a handler is waiting for, which matters only for jobs.
+                    // These messages tell what a handler holds or is waiting for, which matters only for jobs.
                     Some(Ok(
                         RunMessage::Idle { .. }
+                        | RunMessage::Locked { .. }
+                        | RunMessage::Unlocked { .. }
                         | RunMessage::ResultWaitBegan { .. }
                         | RunMessage::ResultWaitEnded { .. },
                     )) => continue,
