@@ -214,6 +214,23 @@ def test_work_60_a_test_runs_a_consumer_and_learns_what_it_does_wrong(on_sqlite)
     assert "its batch is not saved" in errors[0][1] and "cannot use the calls of a job" in errors[1][1]
 
 
+def test_work_60_a_consumer_can_hold_a_lock_and_ask_for_a_result(on_sqlite):
+    app, seen, failures = on_sqlite.app, [], []
+    app.on_error(failures.append)
+    task = app.task(name="task")(lambda: 7)
+
+    @app.consumer("events", "locks")
+    def locks(batch):
+        with app.lock("stock") as lock:
+            seen.append((lock.fence, task.job(batch[0].payload).result(0)))
+        batch.save()
+
+    with Jobs(app) as jobs:
+        app.publish("events", task.enqueue().id)
+        assert (jobs.run_ready(), seen, failures) == (2, [(1, 7)], [])
+        assert app.saved_offset("events", "locks") == 1
+
+
 def test_work_61_a_failed_batch_is_logged_and_reported_with_its_consumer_and_its_first_offset(on_sqlite, caplog):
     app, failures = on_sqlite.app, []
     app.on_error(failures.append)

@@ -263,6 +263,11 @@ async def fail(text):
     log("run")
     raise esker.Fail("no")
 
+@app.consumer("events", "counter", ttl=77)
+async def count(batch):
+    log("batch")
+    await batch.asave()
+
 if __name__ == "__main__":
     app.work("--processes=1")
 """
@@ -279,10 +284,12 @@ def test_work_78_no_handler_starts_until_a_hook_has_finished_a_report_of_16_mib(
     until(lambda: "hook 1" in on_sqlite.read())
 
     second = on_sqlite.enqueue("fail", text="")
+    on_sqlite.app.publish("events", 1)
     until(lambda: second.status().state != "pending")
-    # Other work gives the worker the time to start the handler, if it would.
+    until(lambda: on_sqlite.sql("SELECT 1 FROM esker_locks WHERE ttl = 77"))
+    # Other work gives the worker the time to start the handlers, if it would.
     on_sqlite.esker("queue", "list")
     assert on_sqlite.read() == ["run", "hook 1"]
 
     on_sqlite.touch("go")
-    until(lambda: on_sqlite.read() == ["run", "hook 1", "run", "hook 2"])
+    until(lambda: sorted(on_sqlite.read()[2:]) == ["batch", "hook 2", "run"])

@@ -105,6 +105,14 @@ test('WORK-60 a test runs a consumer inside the middleware', async (context) => 
   assert.equal(await app.savedOffset('tested', 'counter'), 3);
 });
 
+test('WORK-60 a consumer can hold a lock', async (context) => {
+  const { app, jobs, failures } = await testApp(context);
+  app.consumer('guarded', 'counter', (batch) => app.withLock('stock', String).then(() => batch.save()));
+
+  await app.publish('guarded', 1);
+  assert.deepEqual([await jobs.runReady(), failures, await app.savedOffset('guarded', 'counter')], [1, [], 1]);
+});
+
 test('WORK-61 a failed batch is logged and reported with its consumer and its first offset', async (context) => {
   const { app, jobs, logged, failures } = await testApp(context);
   const error = new RangeError('on purpose');

@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use esker_coord_runtime::{JobError, NewJob, Queue, Rate, Repeat, SettingsChange, Start};
+use esker_coord_runtime::{
+    JobError, LocalName, Name, NewJob, Queue, Rate, Repeat, SettingsChange, Start, StoredFailure, engine,
+};
 
 use super::{Order, add_dead_job, count_dead, dead_order, open, open_with_clock, run_until_dead};
 
@@ -442,4 +444,32 @@ async fn ci_35_a_signal_that_is_not_json_is_refused() {
     let form = "action=signal&name=q&job=1&step=go&value=yes";
     assert_eq!(browser.presses(form).await, 400);
     assert!(queue.steps(id).await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn ci_24_the_page_of_a_stream_skips_a_gap_and_shows_a_pause() {
+    const PAGE: &str = "?stream=s";
+    let (store, _, mut browser) = open_with_clock();
+    let stream = store.stream("s").unwrap();
+    stream.publish_batch(["x"; 3]).await.unwrap();
+    stream.save_offset("c", 0).await.unwrap();
+    stream.trim_to(2).await.unwrap();
+    let failure = StoredFailure {
+        saved_offset: 0,
+        json: r#"{"stream":"s","consumer":"c","first_offset":2,"last_offset":2,"attempt":1,"error":"a gap"}"#
+            .into(),
+    };
+    let consumer = LocalName::new("c").unwrap();
+    engine(&store)
+        .set_consumer_failure(Name::trusted("s"), consumer, Some(failure))
+        .await
+        .unwrap();
+
+    let form = browser.form(PAGE, "Skip the deleted events").await;
+    let page = browser.submits(PAGE, &form, &["has skipped event 2"]).await;
+    assert_eq!(stream.get_offset("c").await.unwrap(), 2);
+
+    assert!(!page.contains("(paused)"), "{page}");
+    assert!(stream.pause_consumer("c").await.unwrap());
+    browser.sees(PAGE, &["(paused)"]).await;
 }
