@@ -2,9 +2,14 @@
 
 use std::sync::{Arc, Mutex};
 
-use esker_coord_runtime::{ConsumerOptions, ConsumerQuery, Error, JobError, Stream, VersionStart, Worker};
+use esker_coord_runtime::{
+    ConsumerChange, ConsumerOptions, ConsumerQuery, Error, JobError, Stream, VersionStart, Worker,
+};
 
-use crate::{World, world::batch};
+use crate::{
+    World,
+    world::{batch, local, name, stream},
+};
 
 const NONE: [i64; 0] = [];
 
@@ -186,4 +191,98 @@ pub async fn cs_31_only_a_new_consumer_starts_at_the_newest_event(world: World) 
             })
         ));
     }
+}
+
+pub async fn cs_28_a_batch_knows_its_saved_offset_its_version_and_its_attempt(world: World) {
+    with_events(&world, 3).await;
+    let seen = Arc::new(Mutex::new(Vec::new()));
+    let worker = Worker::with_state(world.store(), Arc::clone(&seen)).consumer_with(
+        "s",
+        "c",
+        version(5).batch_size(2),
+        async |batch| {
+            let facts = (batch.saved_offset(), batch.version(), batch.attempt());
+            batch.state().lock().unwrap().push(facts);
+            if batch.saved_offset() == 2 {
+                return Err(JobError::retry("a bug"));
+            }
+            Ok(batch.save().await?)
+        },
+    );
+    worker.run_ready().await.unwrap();
+    worker.run_ready().await.unwrap();
+    assert_eq!(*seen.lock().unwrap(), [(0, 5, 1), (2, 5, 1), (2, 5, 2)]);
+}
+
+pub async fn cs_29_the_same_version_and_an_outdated_change_keep_the_consumer_as_it_is(world: World) {
+    let stream = with_events(&world, 2).await;
+    stream.save_offset("c", 1).await.unwrap();
+    let failing = Worker::new(world.store()).consumer("s", "c", async |_| Err(JobError::retry("a bug")));
+    failing.run_ready().await.unwrap();
+
+    let same = stream.set_consumer_version("c", 1, VersionStart::Rewound).await;
+    assert_eq!(same.unwrap(), Some(1));
+    // Each of these has lost a race against another worker.
+    for change in [
+        ConsumerChange::Create {
+            offset: 2,
+            version: 2,
+        },
+        ConsumerChange::Version {
+            from: 2,
+            to: 3,
+            rewinds: true,
+        },
+    ] {
+        let changed = world.inner().change_consumer(name("s"), local("c"), change).await;
+        assert!(!changed.unwrap(), "{change:?}");
+    }
+    assert_eq!(state(&world).await, (1, 1, false, true));
+}
+
+pub async fn cs_30_a_pause_or_a_version_changes_only_its_own_consumer(world: World) {
+    let consumers = [("s", "c"), ("s", "d"), ("t", "c")];
+    for (stream, consumer) in consumers {
+        world.stream(stream).publish("event").await.unwrap();
+        world.stream(stream).save_offset(consumer, 1).await.unwrap();
+    }
+    let stored = async || {
+        let mut found = Vec::new();
+        for (stream, consumer) in consumers {
+            let stored = world.inner().consumer(name(stream), local(consumer)).await;
+            let stored = stored.unwrap().unwrap();
+            found.push((stored.offset, stored.version, stored.is_paused));
+        }
+        found
+    };
+    let untouched = (1, 1, false);
+
+    let changed = world.stream("s");
+    assert!(changed.pause_consumer("c").await.unwrap());
+    assert_eq!(stored().await, [(1, 1, true), untouched, untouched]);
+    changed
+        .set_consumer_version("c", 2, VersionStart::Rewound)
+        .await
+        .unwrap();
+    assert_eq!(stored().await, [(0, 2, true), untouched, untouched]);
+    assert!(!changed.resume_consumer("typo").await.unwrap());
+}
+
+pub async fn cs_30_a_resume_and_a_new_version_wake_the_stream_in_other_processes(world: World) {
+    let second = world.second().await;
+    // These streams have no events, whose wakes could stand in for the expected ones.
+    for name in ["resumed", "upgraded"] {
+        world.stream(name).save_offset("c", 0).await.unwrap();
+    }
+    let mut resumed = stream(&second, "resumed").listen().await.unwrap();
+    let mut upgraded = stream(&second, "upgraded").listen().await.unwrap();
+
+    assert!(world.stream("resumed").resume_consumer("c").await.unwrap());
+    resumed.recv().await.unwrap();
+    let previous = world
+        .stream("upgraded")
+        .set_consumer_version("c", 2, VersionStart::Saved)
+        .await;
+    assert_eq!(previous.unwrap(), Some(1));
+    upgraded.recv().await.unwrap();
 }

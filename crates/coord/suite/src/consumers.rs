@@ -485,3 +485,55 @@ pub async fn cs_27_a_workers_consumer_stops_at_deleted_events_until_they_are_ski
     fail_at(&world, "s", 9).await;
     assert_eq!(orders.get_offset("c").await.unwrap(), 8);
 }
+
+pub async fn cs_15_a_failure_ends_when_its_event_is_trimmed(world: World) {
+    publish(&world, "s", 3).await;
+    fail_at(&world, "s", 3).await;
+    assert_eq!(statuses(&world, ConsumerQuery::Failing, 9).await.len(), 1);
+
+    // No event follows the gap yet, so that is no failure either (CS-27).
+    world.stream("s").trim_to(3).await.unwrap();
+    fail_at(&world, "s", 3).await;
+    assert_eq!(statuses(&world, ConsumerQuery::Failing, 9).await, []);
+    assert_eq!(world.stream("s").get_offset("c").await.unwrap(), 2);
+}
+
+pub async fn cs_15_a_stored_error_has_at_most_8000_characters(world: World) {
+    publish(&world, "s", 1).await;
+    let failing =
+        Worker::new(world.store()).consumer("s", "c", async |_| Err(JobError::retry("é".repeat(8001))));
+    failing.run_ready().await.unwrap();
+    let status = statuses(&world, ConsumerQuery::Failing, 1).await.remove(0);
+    assert_eq!(status.failure.unwrap().error, "é".repeat(8000));
+}
+
+pub async fn cs_27_a_gap_of_one_event_stops_a_consumer_at_each_attempt(world: World) {
+    let orders = world.stream("s");
+    publish(&world, "s", 3).await;
+    orders.save_offset("c", 1).await.unwrap();
+    orders.trim_to(2).await.unwrap();
+    // The gap of another consumer, or in an earlier stream, has another size.
+    orders.save_offset("a", 0).await.unwrap();
+    publish(&world, "r", 1).await;
+    world.stream("r").save_offset("c", 1).await.unwrap();
+
+    for attempt in [1, 2] {
+        fail_at(&world, "s", 0).await;
+        let status = statuses(&world, ConsumerQuery::Failing, 1).await.remove(0);
+        let failure = status.failure.unwrap();
+        assert_eq!(
+            (
+                status.offset,
+                failure.first_offset,
+                failure.last_offset,
+                failure.attempt
+            ),
+            (1, 2, 2, attempt)
+        );
+        assert!(failure.error.contains("1 up to offset 2"), "{failure:?}");
+    }
+    assert!(!orders.skip("c", 3).await.unwrap());
+    assert!(orders.skip("c", 2).await.unwrap());
+    fail_at(&world, "s", 0).await;
+    assert_eq!(orders.get_offset("c").await.unwrap(), 3);
+}

@@ -5,10 +5,10 @@ use esker_coord_runtime::{
     SettingsChange, Task, Worker, fire_due_schedules, schedule_task,
 };
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Map, Value, json};
 
 use crate::{
-    World,
+    World, job_options,
     world::{NOW, claim, job, secs},
 };
 
@@ -276,4 +276,92 @@ pub async fn cq_27_each_omitted_option_comes_from_the_latest_declaration(world: 
     let later = jobs.enqueue("x").await.unwrap();
     assert_eq!(job(&jobs, later).await.options, QueueOptions::default());
     assert_eq!(job(&jobs, id).await.options, expected);
+}
+
+pub async fn cq_27_each_given_option_wins_over_the_declared_one(world: World) {
+    world.set(job_options::NOW).await;
+    let enqueue = async |queue: &str, options: &Map<String, Value>| {
+        let options: JobOptions = serde_json::from_value(json!(options)).unwrap();
+        let id = world.queue(queue).enqueue(options.job("x").unwrap()).await;
+        Some(id.map_err(|error| error.to_string()))
+    };
+    Box::pin(job_options::check_declared(world.store(), "Queue", enqueue)).await;
+}
+
+#[derive(Serialize, Deserialize)]
+struct ExportTask;
+
+impl Task for ExportTask {
+    const QUEUE: &'static str = "exports";
+
+    fn options() -> QueueOptions {
+        QueueOptions {
+            max_attempts: 6,
+            visibility_timeout_s: 9,
+            backoff_base_s: 2,
+            dead_letter_retention_s: Some(4),
+        }
+    }
+}
+
+pub async fn cq_27_a_task_declares_all_its_options_and_those_of_a_queues_handle_win(world: World) {
+    let worker = Worker::new(world.store()).task(async |ExportTask, _| Ok(()));
+    worker.run_ready().await.unwrap();
+
+    let own = QueueOptions {
+        max_attempts: 7,
+        visibility_timeout_s: 8,
+        backoff_base_s: 1,
+        dead_letter_retention_s: Some(5),
+    };
+    for (options, expected) in [(QueueOptions::default(), ExportTask::options()), (own, own)] {
+        let jobs = world.queue_with(ExportTask::QUEUE, options);
+        let id = jobs.enqueue("x").await.unwrap();
+        assert_eq!(job(&jobs, id).await.options, expected);
+    }
+}
+
+pub async fn cq_27_a_delivery_takes_the_declared_options_over_the_defaults_of_outboxes(world: World) {
+    let outbox = world.store().outbox("hooks").unwrap();
+    for (declared, expected) in [
+        (json!({ "max_attempts": 9 }), (9, 60)),
+        (json!({ "visibility_timeout_s": 90 }), (5, 90)),
+    ] {
+        let mut code = AppCode::default();
+        let options = serde_json::from_value(declared).unwrap();
+        code.add_queue(outbox.queue().clone(), SettingsChange::new(), options)
+            .unwrap();
+        declare(&world, None, code).await;
+
+        let id = outbox.enqueue("x").await.unwrap();
+        let options = job(outbox.queue(), id).await.options;
+        assert_eq!((options.max_attempts, options.visibility_timeout_s), expected);
+    }
+}
+
+pub async fn cd_09_only_its_own_app_and_a_plain_call_move_a_schedule_to_another_queue(world: World) {
+    let store = world.store();
+    let queue_of_schedule = async || store.get_schedule("nightly").await.unwrap().unwrap().queue;
+    for (app, queue, expected) in [
+        (Some("shop"), "reports", "reports"),
+        (Some("billing"), "invoices", "reports"),
+        (None, "invoices", "reports"),
+        (Some("shop"), "backups", "backups"),
+    ] {
+        let mut code = AppCode::default();
+        code.add_schedule(&world.queue(queue), "nightly", "@daily", NewJob::new("x"))
+            .unwrap();
+        let is_stored = Declarations::store(store, app, code).await.is_ok();
+        assert_eq!(is_stored, queue == expected, "{app:?}");
+        assert_eq!(queue_of_schedule().await, expected, "{app:?}");
+    }
+
+    store.schedule("nightly", "@daily", "mails", "x").await.unwrap();
+    assert_eq!(queue_of_schedule().await, "mails");
+    world
+        .queue("letters")
+        .schedule("nightly", "@daily", "x")
+        .await
+        .unwrap();
+    assert_eq!(queue_of_schedule().await, "letters");
 }

@@ -1,6 +1,7 @@
-//! One table of valid and invalid options of a job, for every interface that takes them by name (CJ-62).
+//! One table of valid and invalid options of a job, for every interface that takes them by name (CJ-62), and one of
+//! the options that a job takes from its task's declaration (CQ-27).
 
-use esker_coord_runtime::{QueueOptions, Store, engine_of};
+use esker_coord_runtime::{AppCode, Declarations, QueueOptions, SettingsChange, Store, engine_of};
 use serde_json::{Map, Value, json};
 
 /// The time of the store's clock, and of each enqueue.
@@ -155,7 +156,7 @@ fn invalid_in_json() -> Vec<Value> {
     ]
 }
 
-/// Checks an interface against the table, in a store whose clock stands at [`NOW`].
+/// Checks an interface against both tables, in a store whose clock stands at [`NOW`].
 ///
 /// `enqueue` gets a queue's name and options, and returns the job's id or the reason for its refusal. It returns `None`
 /// if the interface lacks one of the options.
@@ -167,10 +168,7 @@ pub async fn check(
 ) {
     let mut differences = Vec::new();
     for (number, (options, changes)) in valid().into_iter().enumerate() {
-        let mut expected = job_without_options();
-        for (name, value) in changes.as_object().unwrap() {
-            expected[name] = value.clone();
-        }
+        let expected = overlay(job_without_options(), &changes);
         let queue = format!("{interface} {number}");
         let found = match enqueue(&queue, options.as_object().unwrap()).await {
             Some(Ok(id)) => stored_job(store, &queue, id).await,
@@ -192,6 +190,148 @@ pub async fn check(
 
     let queues = store.inspect().await.unwrap().queues;
     assert!(queues.iter().all(|queue| queue.name != "refused"), "{interface}");
+
+    Box::pin(check_declared(store, interface, enqueue)).await;
+}
+
+/// A task's declaration, the options of an enqueue, and how the job differs from one without options.
+struct DeclaredCase {
+    declared: Value,
+    given: Value,
+    changes: Value,
+}
+
+fn overlay(mut object: Value, changes: &Value) -> Value {
+    for (name, value) in changes.as_object().unwrap() {
+        object[name] = value.clone();
+    }
+    object
+}
+
+fn declared_cases() -> Vec<DeclaredCase> {
+    let every_option = json!({
+        "priority": 7, "delay": 10, "expires_after": 20, "max_attempts": 6, "visibility_timeout_s": 9,
+        "backoff_base_s": 2, "dead_letter_retention_s": 4, "unique_key": "u", "serial_key": "s", "serial_limit": 2,
+        "tenant": "t", "tenant_limit": 3, "attempts_per_step": true, "idempotency_ttl_s": 8,
+    });
+    let declared_job = json!({
+        "priority": 7, "run_at": 1010, "expires_at": 1030, "max_attempts": 6, "visibility_timeout_s": 9,
+        "backoff_base_s": 2, "dead_letter_retention_s": 4, "unique_key": "u", "serial": ["s", 2],
+        "tenant": "t", "tenant_limit": 3, "attempts_per_step": true,
+    });
+    let same = |options: Value| (options.clone(), options);
+    let overrides = [
+        same(json!({})),
+        // A given option wins even if it equals the default.
+        same(json!({ "priority": 0, "max_attempts": 3, "visibility_timeout_s": 300, "backoff_base_s": 5 })),
+        same(json!({ "dead_letter_retention_s": 5, "unique_key": "own" })),
+        same(json!({ "tenant": "own", "tenant_limit": 1 })),
+        (
+            json!({ "delay": 0 }),
+            json!({ "run_at": 1000, "expires_at": 1020 }),
+        ),
+        (
+            json!({ "run_at": 2000, "expires_after": 5 }),
+            json!({ "run_at": 2000, "expires_at": 2005 }),
+        ),
+        (json!({ "serial_key": "own" }), json!({ "serial": ["own", 2] })),
+        (
+            json!({ "serial_key": "own", "serial_limit": 1 }),
+            json!({ "serial": ["own", 1] }),
+        ),
+        (
+            json!({ "idempotency_key": "i" }),
+            json!({ "unique_key": null, "idempotency": ["i", 8] }),
+        ),
+        (
+            json!({ "idempotency_key": "i", "idempotency_ttl_s": 86_400 }),
+            json!({ "unique_key": null, "idempotency": ["i", 86_400] }),
+        ),
+    ];
+    let mut cases = Vec::from(overrides.map(|(given, changes)| DeclaredCase {
+        declared: every_option.clone(),
+        given,
+        changes: overlay(declared_job.clone(), &changes),
+    }));
+
+    let others = [
+        (json!({ "run_at": 1500 }), json!({}), json!({ "run_at": 1500 })),
+        (
+            json!({ "run_at": 1500 }),
+            json!({ "delay": 5 }),
+            json!({ "run_at": 1005 }),
+        ),
+        (
+            json!({ "attempts_per_step": true }),
+            json!({}),
+            json!({ "attempts_per_step": true }),
+        ),
+        (
+            json!({ "tenant_limit": 3, "serial_limit": 2, "idempotency_key": "i" }),
+            json!({}),
+            json!({}),
+        ),
+    ];
+    cases.extend(others.map(|(declared, given, changes)| DeclaredCase {
+        declared,
+        given,
+        changes,
+    }));
+    cases
+}
+
+/// Checks how an interface completes a job from its task's declaration. The arguments are those of [`check`].
+pub(crate) async fn check_declared(
+    store: &Store,
+    interface: &str,
+    enqueue: impl AsyncFn(&str, &Map<String, Value>) -> Option<Result<i64, String>>,
+) {
+    let cases = declared_cases();
+    let queue_of = |number: usize| format!("{interface} declared {number}");
+    let replacing = format!("{interface} replacing");
+
+    let mut code = AppCode::default();
+    let mut declare = |name: &str, options: Value| {
+        let queue = store.queue(name, QueueOptions::default()).unwrap();
+        let options = serde_json::from_value(options).unwrap();
+        code.add_queue(queue, SettingsChange::new(), options).unwrap();
+    };
+    for (number, case) in cases.iter().enumerate() {
+        declare(&queue_of(number), case.declared.clone());
+    }
+    declare(&replacing, json!({ "unique_key": "u", "on_repeat": "replace" }));
+    Declarations::store(store, None, code).await.unwrap();
+
+    for (number, case) in cases.iter().enumerate() {
+        let queue = queue_of(number);
+        let Some(id) = enqueue(&queue, case.given.as_object().unwrap()).await else {
+            continue;
+        };
+        assert_eq!(
+            stored_job(store, &queue, id.unwrap()).await,
+            overlay(job_without_options(), &case.changes),
+            "{interface}: {} over {}",
+            case.given,
+            case.declared
+        );
+    }
+
+    let mut ids = Vec::new();
+    for given in [
+        json!({}),
+        json!({}),
+        json!({ "unique_key": "u", "on_repeat": "skip" }),
+    ] {
+        ids.push(
+            enqueue(&replacing, given.as_object().unwrap())
+                .await
+                .unwrap()
+                .unwrap(),
+        );
+    }
+    assert!(ids[0] < ids[1] && ids[1] == ids[2], "{interface}: {ids:?}");
+    let stored = store.queue(&replacing, QueueOptions::default()).unwrap();
+    assert_eq!(stored.get_job(ids[0]).await.unwrap(), None, "{interface}");
 }
 
 async fn stored_job(store: &Store, queue: &str, id: i64) -> Value {

@@ -91,6 +91,7 @@ pub mod subscribing;
 pub mod takeover;
 pub mod tenants;
 pub mod transactions;
+pub mod troubles;
 pub mod undoing;
 pub mod waiting;
 pub mod wakes;
@@ -215,6 +216,10 @@ macro_rules! all_rules {
                 cs_29_a_new_version_forgets_the_failure_of_the_former,
                 cs_30_a_pause_lasts_through_starts_and_versions_but_not_a_deletion,
                 cs_31_only_a_new_consumer_starts_at_the_newest_event,
+                cs_28_a_batch_knows_its_saved_offset_its_version_and_its_attempt,
+                cs_29_the_same_version_and_an_outdated_change_keep_the_consumer_as_it_is,
+                cs_30_a_pause_or_a_version_changes_only_its_own_consumer,
+                cs_30_a_resume_and_a_new_version_wake_the_stream_in_other_processes,
             ],
             consumers: [
                 cs_07_a_subscription_cannot_begin_beyond_the_newest_event,
@@ -235,6 +240,9 @@ macro_rules! all_rules {
                 ci_22_the_pages_of_streams_add_up_to_the_inspection,
                 ci_23_lag_counts_the_stored_events_and_the_age_of_the_next,
                 ci_23_failing_consumers_come_first_and_then_the_oldest_events,
+                cs_15_a_failure_ends_when_its_event_is_trimmed,
+                cs_15_a_stored_error_has_at_most_8000_characters,
+                cs_27_a_gap_of_one_event_stops_a_consumer_at_each_attempt,
             ],
             ordering: [
                 cs_04_every_reader_sees_each_committed_event_once_in_order,
@@ -496,6 +504,8 @@ macro_rules! all_rules {
                 cp_05_a_job_cannot_spawn_under_the_serial_key_of_an_ancestor,
                 cj_66_waiting_for_a_job_behind_ones_own_place_fails,
                 cj_66_waiting_for_a_job_behind_an_ancestor_fails,
+                cq_28_each_tenant_and_limit_has_its_own_unused_places,
+                cj_66_only_the_sole_holder_of_a_place_cannot_wait_for_the_job_behind_it,
             ],
             listing: [
                 ci_29_a_tenants_jobs_are_listed_in_every_state_with_their_keys,
@@ -503,6 +513,15 @@ macro_rules! all_rules {
                 ci_29_pages_follow_each_other_in_both_orders,
                 ci_29_a_page_of_large_jobs_ends_early_and_names_the_next,
                 ci_29_a_long_list_is_paged_to_its_end_and_its_count_is_cut,
+                ci_29_a_job_is_listed_once_whichever_of_its_keys_match,
+                ci_29_a_page_has_100_jobs_by_default,
+            ],
+            troubles: [
+                ci_21_a_queue_reports_the_job_that_was_refused_first,
+                ci_21_a_job_that_is_due_over_two_minutes_after_its_refusal_waits_for_no_worker,
+                ci_33_the_recent_error_is_from_the_five_newest_scheduled_jobs_or_else_a_dead_one,
+                ci_33_an_expired_claim_is_abandoned_unless_a_second_worker_serves_its_queue,
+                ci_34_a_search_finds_dead_and_done_jobs_by_their_keys_and_the_errors_of_steps,
             ],
             undoing: [
                 ct_07_a_cancellation_commits_or_rolls_back_with_its_transaction,
@@ -534,6 +553,10 @@ macro_rules! all_rules {
                 cd_09_a_task_cannot_take_the_schedule_of_another,
                 cq_27_a_tasks_options_hold_whoever_enqueues,
                 cq_27_each_omitted_option_comes_from_the_latest_declaration,
+                cq_27_each_given_option_wins_over_the_declared_one,
+                cq_27_a_task_declares_all_its_options_and_those_of_a_queues_handle_win,
+                cq_27_a_delivery_takes_the_declared_options_over_the_defaults_of_outboxes,
+                cd_09_only_its_own_app_and_a_plain_call_move_a_schedule_to_another_queue,
             ],
             outcomes: [
                 cj_63_a_result_is_kept_for_a_day_and_a_job_without_one_not_at_all,
@@ -541,6 +564,11 @@ macro_rules! all_rules {
                 cj_63_a_job_that_is_gone_without_success_never_counts_as_done,
                 cj_64_a_failed_job_holds_its_serial_key_until_it_is_redriven_or_deleted,
                 cj_64_no_other_dead_job_holds_anything,
+                cj_63_a_result_of_exactly_1_mib_is_kept,
+                cj_63_a_result_that_is_not_json_fails_only_the_question_also_with_a_journal,
+                cj_63_a_finished_workflow_is_kept_for_a_day_or_for_the_queues_own_time,
+                cj_64_each_queue_counts_its_blocked_keys_until_a_purge_or_a_retention_frees_them,
+                cj_64_a_dead_job_blocks_neither_another_limit_nor_the_keys_of_a_hook,
             ],
             step_safety: [
                 cp_15_a_death_by_changed_code_does_not_revive_a_step_whose_error_was_handled,
@@ -550,6 +578,7 @@ macro_rules! all_rules {
                 cp_12_cancelling_a_parent_cancels_its_children_unless_they_are_kept,
                 cp_23_a_refunded_order_stays_dead_unless_it_is_forced_or_starts_over,
                 cp_24_a_job_does_not_lose_its_lock_between_two_steps_unnoticed,
+                cp_23_a_bulk_redrive_skips_only_compensated_jobs_and_force_counts_for_the_compensation,
             ],
             operating: [
                 ci_12_a_worker_is_listed_while_it_runs,
@@ -590,6 +619,11 @@ macro_rules! all_rules {
                 cl_07_a_cancelled_request_leaves_the_line_and_frees_only_its_own_lock,
                 cl_11_an_entry_expires_unless_its_waiter_asks_again,
                 cx_14_a_waiter_cuts_a_lock_from_the_future,
+                cl_06_a_lone_waiter_that_is_overtaken_delays_the_others_only_once,
+                cl_06_a_waiter_that_takes_its_turn_leaves_the_others_present,
+                cl_07_a_cancellation_without_a_holder_frees_no_lock,
+                cl_09_a_guards_release_frees_only_its_own_unexpired_fence,
+                cl_11_a_release_wakes_no_line_whose_entries_have_expired,
             ],
             locks: [
                 cl_01_one_owner_holds_it_until_it_is_given_back,

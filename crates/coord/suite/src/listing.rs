@@ -160,3 +160,38 @@ pub async fn ci_29_a_long_list_is_paged_to_its_end_and_its_count_is_cut(world: W
         (single, [1, 0, 0, 0, 0], false)
     );
 }
+
+pub async fn ci_29_a_job_is_listed_once_whichever_of_its_keys_match(world: World) {
+    let jobs = world.queue("q");
+    jobs.configure(SettingsChange::new().keep_done(secs(60)))
+        .await
+        .unwrap();
+    let serial = || NewJob::new("x").serial("key", 9);
+    let both = || serial().unique("key", Repeat::Skip);
+
+    let done = jobs.enqueue(both()).await.unwrap();
+    assert!(claim(&jobs, "w").await.ack().await.unwrap());
+    let dead = jobs.enqueue(both()).await.unwrap();
+    assert!(claim(&jobs, "w").await.fail(None).await.unwrap());
+    let ready = jobs.enqueue(both()).await.unwrap();
+    let only_unique = NewJob::new("x").unique("key", Repeat::Skip);
+    let only_unique = world.queue("other").enqueue(only_unique).await.unwrap();
+    let only_serial = jobs.enqueue(serial()).await.unwrap();
+
+    let query = JobQuery::default().key("key");
+    assert_eq!(counts(&list(&world, query.clone()).await), [3, 0, 0, 1, 1]);
+    let mut after = None;
+    for id in [only_serial, only_unique, ready, dead, done] {
+        assert_eq!(listed(&world, query.clone().after(after).limit(1)).await, [id]);
+        after = Some(id);
+    }
+}
+
+pub async fn ci_29_a_page_has_100_jobs_by_default(world: World) {
+    let ids = world.queue("q").enqueue_batch(vec!["x"; 101]).await.unwrap();
+    let found = list(&world, JobQuery::default()).await;
+    assert_eq!(
+        (found.jobs.len(), found.next, found.counts.ready),
+        (100, Some(ids[1]), 101)
+    );
+}

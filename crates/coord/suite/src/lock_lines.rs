@@ -250,3 +250,61 @@ pub async fn cx_14_a_waiter_cuts_a_lock_from_the_future(world: World) {
     world.advance(TTL).await;
     assert_eq!(ask(&world, 1).await, Fence(2));
 }
+
+pub async fn cl_06_a_lone_waiter_that_is_overtaken_delays_the_others_only_once(world: World) {
+    assert!(line_up(&world, &[1]).await.release().await.unwrap());
+    assert_eq!(ask(&world, 2).await, FreeWithAhead(1));
+    let mut wakes = listen(&world).await;
+    assert_eq!(overtake(&world, 2, Some(1)).await, Fence(2));
+    assert!(is_woken(&mut wakes));
+
+    assert_eq!(ask(&world, 3).await, HeldWithAhead(0));
+    release(&world, 2).await;
+    assert_eq!(ask(&world, 3).await, Fence(3));
+
+    // The waiter resumes, and is ahead of one that has joined meanwhile.
+    assert_eq!(ask(&world, 4).await, HeldWithAhead(0));
+    assert_eq!(ask(&world, 1).await, HeldWithAhead(0));
+    assert_eq!(ask(&world, 4).await, HeldWithAhead(1));
+}
+
+pub async fn cl_06_a_waiter_that_takes_its_turn_leaves_the_others_present(world: World) {
+    assert!(line_up(&world, &[1, 2]).await.release().await.unwrap());
+    assert_eq!(ask(&world, 1).await, Fence(2));
+    assert_eq!(ask(&world, 3).await, HeldWithAhead(1));
+
+    // The lock has the ttl of the request.
+    assert_eq!(world.store().inspect().await.unwrap().locks[0].expires_in_s, TTL);
+}
+
+pub async fn cl_07_a_cancellation_without_a_holder_frees_no_lock(world: World) {
+    assert_eq!(ask(&world, 1).await, Fence(1));
+    assert_eq!(ask(&world, 2).await, HeldWithAhead(0));
+    for waiter in [1, 2] {
+        let cancelled = world.inner().cancel_lock_request(name(), waiter, None);
+        cancelled.await.unwrap();
+    }
+    assert_eq!(ask(&world, 3).await, HeldWithAhead(0));
+}
+
+pub async fn cl_09_a_guards_release_frees_only_its_own_unexpired_fence(world: World) {
+    let is_released = async |fence| world.inner().release_lock_unflushed(name(), fence).await.unwrap();
+    assert_eq!(ask(&world, 1).await, Fence(1));
+    assert!(is_released(1).await);
+    assert!(!is_released(1).await);
+
+    assert_eq!(ask(&world, 2).await, Fence(2));
+    assert!(!is_released(1).await);
+    assert_eq!(ask(&world, 3).await, HeldWithAhead(0));
+    world.advance(TTL).await;
+    assert!(!is_released(2).await);
+}
+
+pub async fn cl_11_a_release_wakes_no_line_whose_entries_have_expired(world: World) {
+    let mut wakes = listen(&world).await;
+    let lock = line_up(&world, &[1]).await;
+    world.advance(60).await;
+    assert!(lock.release().await.unwrap());
+    assert!(!is_woken(&mut wakes));
+    assert_eq!(ask(&world, 2).await, Fence(2));
+}

@@ -1,11 +1,14 @@
 //! What remains of a job that has ended: its outcome (CJ-63), and a dead one's serial key (CJ-64).
 
-use esker_coord_runtime::{DEFAULT_KEEP_DONE_S, Error, JobError, JobOutcome, NewJob, Repeat, Task, Worker};
+use esker_coord_runtime::{
+    DEFAULT_KEEP_DONE_S, Error, JobError, JobOutcome, NewJob, Repeat, SettingsChange, Task, Worker,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::{
     World,
+    combining::work,
     world::{claim, ids, name, secs},
 };
 
@@ -158,4 +161,101 @@ pub async fn cj_64_no_other_dead_job_holds_anything(world: World) {
     assert_eq!(jobs.sweep_expired().await.unwrap(), 1);
     assert_eq!(claim(&jobs, "w").await.job().id, next);
     assert_eq!(world.inner().blocked_keys().await.unwrap(), []);
+}
+
+pub async fn cj_63_a_result_of_exactly_1_mib_is_kept(world: World) {
+    // The quotes count too.
+    let longest = (1 << 20) - 2;
+    let jobs = world.queue("q");
+    let kept = jobs.outcome(render(&world, longest).await).await.unwrap();
+    assert!(matches!(kept, JobOutcome::Done(Some(text)) if text.as_str().map(str::len) == Some(longest)));
+    let too_long = jobs.outcome(render(&world, longest + 1).await).await;
+    assert!(matches!(too_long, Err(Error::NoResult { .. })));
+}
+
+pub async fn cj_63_a_result_that_is_not_json_fails_only_the_question_also_with_a_journal(world: World) {
+    let jobs = world.queue("q");
+    for has_journal in [false, true] {
+        jobs.keep_journal(has_journal).await.unwrap();
+        let id = jobs.enqueue(RenderTask(0).job().unwrap()).await.unwrap();
+        let worker = Worker::new(world.store()).task(async |_: RenderTask, _| Ok(f64::NAN));
+        assert_eq!(worker.run_ready().await.unwrap().acked, 1);
+        let error = jobs.outcome(id).await.unwrap_err();
+        assert!(error.to_string().contains("is not JSON"), "{error}");
+    }
+}
+
+pub async fn cj_63_a_finished_workflow_is_kept_for_a_day_or_for_the_queues_own_time(world: World) {
+    let jobs = world.queue("q");
+    for (keep_done, seconds) in [(None, 86_400), (Some(60), 60), (Some(100_000), 100_000)] {
+        let change = SettingsChange::new().keep_done(keep_done.map(secs));
+        jobs.configure(change).await.unwrap();
+        let id = jobs.enqueue("x").await.unwrap();
+        let report = work(&jobs, async |job| job.step("only", async || Ok(())).await).await;
+        assert_eq!(report, (0, 1));
+
+        world.advance(seconds - 1).await;
+        world.inner().prune(name("q")).await.unwrap();
+        assert!(is_stored(&world, id).await, "{seconds}");
+        assert_eq!(jobs.outcome(id).await.unwrap(), JobOutcome::Done(None));
+
+        world.advance(1).await;
+        world.inner().prune(name("q")).await.unwrap();
+        assert!(!is_stored(&world, id).await, "{seconds}");
+    }
+}
+
+pub async fn cj_64_each_queue_counts_its_blocked_keys_until_a_purge_or_a_retention_frees_them(world: World) {
+    let purged = world.queue("purged");
+    let pruned = world.queue("pruned");
+    let later = world.queue("later");
+    pruned
+        .configure(SettingsChange::new().keep_dead(secs(10)))
+        .await
+        .unwrap();
+
+    let mut dead = Vec::new();
+    let mut waiting = Vec::new();
+    for (jobs, key) in [(&purged, "z"), (&purged, "a"), (&pruned, "m")] {
+        // The job dies before its expiry, so it holds its key after that too.
+        let job = NewJob::new("x").serial(key, 1);
+        dead.push(jobs.enqueue(job.clone().expires_in(secs(1))).await.unwrap());
+        assert!(claim(jobs, "w").await.fail(None).await.unwrap());
+        waiting.push(later.enqueue(job).await.unwrap());
+    }
+    world.advance(11).await;
+    let blocked = async || {
+        let found = world.inner().blocked_keys().await.unwrap();
+        let rows = found
+            .into_iter()
+            .map(|keys| (keys.queue, keys.count, keys.job, keys.key));
+        rows.collect::<Vec<_>>()
+    };
+    assert_eq!(
+        blocked().await,
+        [
+            ("pruned".into(), 1, dead[2], "m".into()),
+            ("purged".into(), 2, dead[0], "z".into())
+        ]
+    );
+    assert!(later.claim_one("w").await.unwrap().is_none());
+
+    assert_eq!(purged.purge_dead().await.unwrap(), 2);
+    assert_eq!(ids(&later.claim_batch("w", 9).await.unwrap()), waiting[..2]);
+    world.inner().prune(name("pruned")).await.unwrap();
+    assert_eq!(ids(&later.claim_batch("w", 9).await.unwrap()), waiting[2..]);
+    assert_eq!(blocked().await, []);
+}
+
+pub async fn cj_64_a_dead_job_blocks_neither_another_limit_nor_the_keys_of_a_hook(world: World) {
+    let jobs = world.queue("q");
+    let hook = world.queue("hook.a");
+    let with_limit = |limit| NewJob::new("x").serial("key", limit);
+    jobs.enqueue(with_limit(1)).await.unwrap();
+    assert!(claim(&jobs, "w").await.fail(None).await.unwrap());
+
+    let wide = jobs.enqueue_batch(vec![with_limit(2); 2]).await.unwrap();
+    assert_eq!(ids(&jobs.claim_batch("w", 9).await.unwrap()), wide);
+    let apart = hook.enqueue(with_limit(1)).await.unwrap();
+    assert_eq!(claim(&hook, "w").await.job().id, apart);
 }

@@ -4,6 +4,7 @@ use std::sync::Mutex;
 
 use esker_coord_runtime::{
     Attempt, Error, JobError, JobHandle, NewJob, Queue, QueuePoll, SettingsChange, channels, job_reasons,
+    stored_outcome,
 };
 
 use crate::{
@@ -253,4 +254,69 @@ pub async fn cj_66_waiting_for_a_job_behind_an_ancestor_fails(world: World) {
         Ok(())
     };
     assert_eq!(work(&children, child).await, (0, 1));
+}
+
+pub async fn cq_28_each_tenant_and_limit_has_its_own_unused_places(world: World) {
+    let exports = world.queue("exports");
+    let mails = world.queue("mails");
+    let of = |tenant, limit| NewJob::new("x").tenant(tenant, limit);
+    // A hook's tenants are others, and nobody in `mails` waits for the last holder.
+    let of_hook = world.queue("hook.a").enqueue(of("c", 1)).await.unwrap();
+    let holders = [
+        of("a", 1),
+        of("b", 1),
+        of("b", 2),
+        of("b", 2),
+        of("c", 1),
+        of("d", 1),
+    ];
+    let holders = exports.enqueue_batch(holders).await.unwrap();
+    let waiting = [
+        of("a", 1).delay(secs(9)),
+        of("b", 1),
+        of("b", 2),
+        of("c", 1),
+        of("c", 1),
+    ];
+    let waiting = mails.enqueue_batch(waiting).await.unwrap();
+
+    let engine = world.inner();
+    let mut unused = engine.unused_places(name("mails")).await.unwrap();
+    unused.sort_unstable();
+    assert_eq!(unused, holders[1..5]);
+
+    let useless = vec![of_hook, holders[0], holders[5]];
+    assert!(!engine.take_places(name("mails"), useless).await.unwrap());
+    let two = vec![holders[3], holders[4]];
+    assert!(engine.take_places(name("mails"), two).await.unwrap());
+
+    let mut takers = ids(&claim_all(&mails).await);
+    takers.sort_unstable();
+    assert_eq!(takers, waiting[2..4]);
+    assert_eq!(
+        ids(&claim_all(&exports).await),
+        [0, 1, 2, 5].map(|index: usize| holders[index])
+    );
+}
+
+pub async fn cj_66_only_the_sole_holder_of_a_place_cannot_wait_for_the_job_behind_it(world: World) {
+    let waiters = world.queue("waiters");
+    let awaited = world.queue("awaited");
+    let queue = name("waiters");
+    let stranger = waiters.enqueue("x").await.unwrap();
+    for (new, places) in [
+        (in_order(), 1),
+        (of_tenant(1), 1),
+        (NewJob::new("x").serial("wide", 2), 2),
+        (of_tenant(2), 2),
+    ] {
+        let holders = waiters.enqueue_batch(vec![new.clone(); places]).await.unwrap();
+        claim_all(&waiters).await;
+        let id = awaited.enqueue(new).await.unwrap();
+
+        let of_stranger = stored_outcome(&awaited, id, Some((&queue, stranger))).await;
+        assert!(matches!(of_stranger, Ok(None)));
+        let of_holder = stored_outcome(&awaited, id, Some((&queue, holders[0]))).await;
+        assert_eq!(matches!(of_holder, Err(Error::NoResult { .. })), places == 1);
+    }
 }

@@ -233,3 +233,30 @@ pub async fn cp_15_a_death_by_changed_code_does_not_revive_a_step_whose_error_wa
     assert_eq!(run("book").await, 1);
     assert_eq!(log.entries().len(), 3, "{:?}", log.entries());
 }
+
+pub async fn cp_23_a_bulk_redrive_skips_only_compensated_jobs_and_force_counts_for_the_compensation(
+    world: World,
+) {
+    let jobs = world.queue("q");
+    let log = StepLog::default();
+    let ids = jobs.enqueue_batch(["refunded", "plain"]).await.unwrap();
+    let handler = async |job: &Attempt| {
+        log.step(job, "charge", true).await?;
+        let shipped = log.step(job, "ship", false).await;
+        if job.id == ids[0] {
+            log.step(job, "refund", true).await?;
+        }
+        shipped
+    };
+    jobs.work_ready(handler).await.unwrap();
+
+    let refusal = jobs.redrive(ids[0]).await.unwrap_err().to_string();
+    assert!(refusal.contains(r#""refund" finished after "ship""#), "{refusal}");
+    assert_eq!(jobs.redrive_all().await.unwrap(), 1);
+    assert!(claim(&jobs, "w").await.ack().await.unwrap());
+
+    // The job's next death has another cause, and needs no force.
+    assert!(jobs.force_redrive(ids[0], None).await.unwrap());
+    assert!(claim(&jobs, "w").await.fail(None).await.unwrap());
+    assert_eq!(jobs.redrive_all().await.unwrap(), 1);
+}

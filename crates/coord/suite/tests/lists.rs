@@ -69,6 +69,8 @@ fn no_rule_is_left_out_of_the_suite() {
         ("shared_keys", include_str!("../src/shared_keys.rs")),
         ("listing", include_str!("../src/listing.rs")),
         ("undoing", include_str!("../src/undoing.rs")),
+        ("troubles", include_str!("../src/troubles.rs")),
+        ("lock_lines", include_str!("../src/lock_lines.rs")),
         ("locks", include_str!("../src/locks.rs")),
         ("schedules", include_str!("../src/schedules.rs")),
         ("inspecting", include_str!("../src/inspecting.rs")),

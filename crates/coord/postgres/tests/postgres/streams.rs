@@ -346,6 +346,24 @@ async fn cs_12_the_sql_function_advances_an_offset_only_from_the_stored_one() {
         );
     }
     assert_eq!(stream.get_offset("c").await.unwrap(), 3);
+
+    // The arguments are the old offset, the new one and the version (CS-28).
+    for (arguments, is_saved) in [
+        ("3, 5, 2", false),
+        ("3, 5, 1", true),
+        ("NULL, 4", false),
+        ("NULL, 5", false),
+        ("NULL, 6", true),
+        ("6, 10", false),
+    ] {
+        let advance = format!("SELECT esker.advance_offset('s', 'c', {arguments})");
+        assert_eq!(
+            client.batch_execute(&advance).await.is_ok(),
+            is_saved,
+            "{advance}"
+        );
+    }
+    assert_eq!(stream.get_offset("c").await.unwrap(), 6);
 }
 
 #[tokio::test(flavor = "multi_thread")]

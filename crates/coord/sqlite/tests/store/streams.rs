@@ -59,3 +59,32 @@ async fn cs_24_the_view_publishes_all_events_of_a_batch_or_none() {
     );
     assert_eq!(stream.newest_offset().await.unwrap(), 4);
 }
+
+#[tokio::test]
+async fn cs_12_the_view_advances_an_offset_only_from_the_stored_one_and_its_version() {
+    let fx = Fixture::new();
+    let stream = fx.store.stream("s").unwrap();
+    stream.publish_batch(["x"; 9]).await.unwrap();
+    let conn = Connection::open(fx.folder.path().join("coord.db")).unwrap();
+
+    // The values are the old offset, the new one and the version.
+    for (values, is_saved) in [
+        ("1, 3, NULL", false),
+        ("0, 3, NULL", true),
+        ("2, 5, NULL", false),
+        ("4, 5, NULL", false),
+        ("3, 3, NULL", false),
+        ("3, 5, 2", false),
+        ("3, 5, 1", true),
+        ("NULL, 4, NULL", false),
+        ("NULL, 5, NULL", false),
+        ("NULL, 6, NULL", true),
+        ("6, 10, NULL", false),
+    ] {
+        let advance = format!(
+            "INSERT INTO esker_advance_offset (stream, consumer, old_offset, new_offset, version) VALUES ('s', 'c', {values})"
+        );
+        assert_eq!(conn.execute_batch(&advance).is_ok(), is_saved, "{values}");
+    }
+    assert_eq!(stream.get_offset("c").await.unwrap(), 6);
+}
