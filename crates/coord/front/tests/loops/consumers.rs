@@ -1,5 +1,7 @@
 //! The consumers and outboxes of a typed worker (CS-13 to CS-15, CS-17, CO-03).
 
+mod handovers;
+
 use std::{future::pending, time::Duration};
 
 use esker_coord::{

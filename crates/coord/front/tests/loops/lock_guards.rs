@@ -234,6 +234,8 @@ fn cl_05_the_calls_that_do_not_wait_ignore_the_line() {
         first.release().await.unwrap();
 
         let guard = world.store.try_hold_lock("l", TTL).await.unwrap();
+        assert!(world.store.try_hold_lock("l", TTL).await.unwrap().is_none());
+        assert_eq!(world.script.calls("cancel_lock_request"), 0);
         guard.unwrap().release().await.unwrap();
         assert!(world.store.try_acquire_lock("l", TTL).await.unwrap().is_some());
     });

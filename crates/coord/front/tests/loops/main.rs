@@ -7,6 +7,7 @@ mod consumers;
 mod endings;
 mod error_hooks;
 mod heartbeats;
+mod held_locks;
 mod isolation;
 mod lock_guards;
 mod locking;

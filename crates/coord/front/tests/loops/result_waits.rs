@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use esker_coord::{Clock, JobContext, JobError, QueueOptions, Store, Task, WorkOptions, Worker};
 use esker_coord_memory::{MemoryEngine, Options};
+use esker_coord_runtime::{AbsenceReason, engine};
 use esker_testing::log::Log;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
@@ -49,6 +50,8 @@ enum Awaited {
     ClaimedElsewhere,
     /// Another worker has the job of the older parent, and the other job is pending.
     FirstClaimedElsewhere,
+    /// Pending, in a queue that another worker serves too.
+    ServedElsewhere,
 }
 
 /// Fills both slots of a worker with parents, which wait for jobs in these queues. Returns the logged errors of a stall.
@@ -72,6 +75,11 @@ fn work(awaited_queues: [Option<&str>; 2], state: Awaited, milliseconds: u64) ->
                 }
             }
             parents.enqueue(Parent(awaited)).await.unwrap();
+        }
+
+        if state == Awaited::ServedElsewhere {
+            let other = r#"{"name":"other","queues":["children"],"slots":1}"#;
+            engine(&store).register_worker(1, other.into()).await.unwrap();
         }
 
         let options = WorkOptions {
@@ -118,5 +126,31 @@ fn cj_44_a_worker_that_can_still_make_progress_fails_no_run() {
         ([CHILDREN; 2], Awaited::FirstClaimedElsewhere),
     ] {
         assert_eq!(work(queues, state, 10_000), [""; 0]);
+    }
+}
+
+#[test]
+fn cj_44_beside_another_worker_of_the_queue_the_newest_run_fails_after_a_minute() {
+    assert_eq!(work([CHILDREN; 2], Awaited::ServedElsewhere, 59_000), [""; 0]);
+    let warnings = work([CHILDREN; 2], Awaited::ServedElsewhere, 61_000);
+    assert_eq!(warnings.len(), 1);
+    // The second parent waits for job 3.
+    assert!(warnings[0].contains("so job 3 of `children`"), "{warnings:?}");
+}
+
+#[test]
+fn cj_63_a_job_that_is_gone_counts_as_done_only_among_the_newest_million_ids() {
+    for (id, last_id, reason) in [
+        (0, 1, AbsenceReason::Unknown),
+        (1, 1, AbsenceReason::Done),
+        (2, 1, AbsenceReason::Unknown),
+        (1, 1_000_000, AbsenceReason::Done),
+        (1, 1_000_001, AbsenceReason::Unknown),
+    ] {
+        assert_eq!(
+            AbsenceReason::of(id, last_id, false, false),
+            reason,
+            "{id} of {last_id}"
+        );
     }
 }

@@ -84,3 +84,51 @@ fn ci_16_the_first_final_error_of_a_step_that_ended_the_job_counts() {
         None
     );
 }
+
+#[test]
+fn cp_23_only_a_redrive_from_the_first_work_starts_over_unless_that_is_a_spawn() {
+    let mut spawn = result("first");
+    spawn.value = None;
+    spawn.children = Some((Joined::default(), 1));
+    let mut timed_out_wait = saved("first", "");
+    timed_out_wait.deadline = Some(1);
+
+    for (first, from, is_compensated, is_refused) in [
+        (result("first"), Some("first"), true, false),
+        (result("first"), Some("charge"), true, true),
+        (result("first"), Some("refund"), true, true),
+        (spawn, Some("first"), true, true),
+        (timed_out_wait, Some("charge"), true, false),
+        // The final error of the step to redrive from counts even if it has not ended the job.
+        (result("first"), Some("ship"), false, true),
+        (result("first"), Some("charge"), false, false),
+        (result("first"), None, false, false),
+    ] {
+        let mut steps = vec![
+            first,
+            result("charge"),
+            final_error("ship"),
+            result("refund"),
+            fatal("ship"),
+        ];
+        for (order, step) in (1..).zip(&mut steps) {
+            step.begin_order = Some(order);
+        }
+        steps.extend(is_compensated.then(|| saved(COMPENSATION_NOTE, "true")));
+        let warning = RetryWarning::of_steps(&steps, from);
+        assert_eq!(warning.is_some(), is_refused, "from {from:?} in {steps:?}");
+    }
+}
+
+#[test]
+fn cp_23_the_later_steps_are_named_in_their_order_and_a_patch_is_none_of_them() {
+    let steps = vec![
+        final_error("ship"),
+        result("refund"),
+        saved("v2 (patch)", "true"),
+        result("apologise"),
+        fatal("ship"),
+    ];
+    let expected = r#"The steps "refund", "apologise" finished after "ship" had failed."#;
+    assert_eq!(warning(steps).as_deref(), Some(expected));
+}

@@ -139,3 +139,36 @@ fn cj_66_with_a_limit_of_1_the_handler_gets_the_error_however_slow_the_store_is(
         assert_eq!((report.claimed, report.acked), (2, 2));
     });
 }
+
+async fn report_in_order(_: Report, job: JobContext) -> Result<(), JobError> {
+    let parts = job.store().tasks::<Part>()?.using(|job, _| job.serial("key", 2));
+    parts.queue().outcome(parts.enqueue(Part).await?).await?;
+    Ok(())
+}
+
+#[test]
+fn cj_66_a_worker_fails_one_run_if_its_waiting_handlers_have_all_places_of_a_serial_key() {
+    for (waiters, failures) in [(1, 0), (2, 1)] {
+        let (log, _guard) = Log::of_thread();
+        run_within(Duration::from_mins(1), async {
+            let world = World::new();
+            let reports = world.store.tasks::<Report>().unwrap();
+            let reports = reports.using(|job, _| job.serial("key", 2));
+            reports.enqueue_batch((0..waiters).map(|_| Report)).await.unwrap();
+
+            let options = WorkOptions {
+                concurrency: 10,
+                grace: Duration::ZERO,
+                ..WorkOptions::default()
+            };
+            let worker = Worker::new(&world.store).options(options).task(report_in_order);
+            let working = worker.task(async |Part, _| Ok(()));
+            working.run_until(sleep(Duration::from_secs(15))).await.unwrap();
+        });
+        let text = log.text();
+        let stalls = text
+            .lines()
+            .filter(|line| line.contains("all places of the serial key"));
+        assert_eq!(stalls.count(), failures, "{text}");
+    }
+}

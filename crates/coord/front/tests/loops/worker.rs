@@ -551,3 +551,26 @@ fn co_04_a_delivery_that_hangs_times_out_after_a_minute_or_its_own_time() {
         }
     });
 }
+
+#[test]
+fn co_04_a_longer_visibility_timeout_lengthens_a_delivery_and_a_shorter_one_does_not_cut_it() {
+    for (visibility_timeout_s, work_s, error) in [(90, 89, None), (90, 91, Some("timed out")), (10, 59, None)]
+    {
+        run_within(Duration::from_mins(2), async {
+            let world = World::new();
+            let outbox = world.store.outbox("hooks").unwrap();
+            let options = esker_coord_runtime::JobOptions {
+                visibility_timeout_s: Some(visibility_timeout_s),
+                ..esker_coord_runtime::JobOptions::default()
+            };
+            let id = outbox.enqueue(options.job("x").unwrap()).await.unwrap();
+            let deliver = async |_: &esker_coord::Attempt| {
+                sleep(Duration::from_secs(work_s)).await;
+                Ok(())
+            };
+            assert!(outbox.run_once("w", deliver).await.unwrap());
+            let job = outbox.queue().get_job(id).await.unwrap();
+            assert_eq!(job.and_then(|job| job.last_error).as_deref(), error, "{work_s}");
+        });
+    }
+}
