@@ -2,6 +2,7 @@
 #![cfg(test)]
 #![cfg(unix)]
 
+mod consumers;
 #[cfg(feature = "postgres")]
 mod hosted;
 mod operating;
@@ -655,6 +656,24 @@ async fn ci_18_an_interrupted_redrive_prints_its_exact_count() {
         .unwrap();
     assert_eq!(output.status.code(), Some(130));
     assert!(printed["redriven"] == pending && pending <= 250, "{printed}");
+}
+
+#[tokio::test]
+async fn ci_33_doctor_names_a_failing_queue_with_the_error_of_a_recent_job() {
+    let (folder, store) = new_store().await;
+    for (name, done) in [("failing", 9), ("fine", 10)] {
+        let queue = store.queue(name, QueueOptions::default()).unwrap();
+        queue.enqueue("x").await.unwrap();
+        let job = queue.claim_one("w").await.unwrap().unwrap();
+        assert!(job.fail(Some("down")).await.unwrap());
+        let activity = esker_coord_runtime::Activity::new(done, 1, 0);
+        let adding =
+            esker_coord_runtime::engine(&store).add_activity(esker_coord::Name::new(name).unwrap(), activity);
+        adding.await.unwrap();
+    }
+    let (_, report) = run(&folder, Some("esker.db"), &["doctor"]);
+    assert!(report.contains("`failing` is failing; job 1: down"), "{report}");
+    assert!(!report.contains("`fine` is failing"), "{report}");
 }
 
 #[tokio::test]

@@ -473,3 +473,72 @@ async fn ci_24_the_page_of_a_stream_skips_a_gap_and_shows_a_pause() {
     assert!(stream.pause_consumer("c").await.unwrap());
     browser.sees(PAGE, &["(paused)"]).await;
 }
+
+#[tokio::test]
+async fn ci_30_the_answer_to_a_question_leaves_a_job_that_has_died_again() {
+    for (question, label) in [
+        ("?queue=q&job=1&ask=retry", "Retry anyway"),
+        ("?queue=q&ask=retry", "Retry them"),
+        ("?queue=q&ask=delete", "Delete them"),
+    ] {
+        let (store, clock, mut browser) = open_with_clock();
+        let queue = store.inspected_queue("q").unwrap();
+        add_dead_job(&queue).await;
+        add_dead_job(&queue).await;
+        let form = browser.form(question, label).await;
+
+        assert!(queue.redrive(1).await.unwrap());
+        clock.advance(1);
+        fail_ready_jobs(&queue).await;
+        browser
+            .submits(question, &form, &["Nothing was changed", "died again"])
+            .await;
+        assert_eq!(count_dead(&store).await, 2, "{label}");
+    }
+}
+
+#[tokio::test]
+async fn ci_31_retry_all_names_both_causes_and_one_retry_its_own() {
+    let (store, queue, mut browser) = open("orders").await;
+    dead_order(&store, Order::Refund).await;
+    let keyed = || NewJob::new("x").unique("key", Repeat::default());
+    queue.enqueue(keyed()).await.unwrap();
+    fail_ready_jobs(&queue).await;
+    queue.enqueue(keyed()).await.unwrap();
+
+    let form = browser.form("?queue=orders&state=dead", "Retry all").await;
+    let both =
+        "0 retried, 2 stay dead because their unique keys are taken, or steps ran after their failures.";
+    browser.submits("", &form, &[both]).await;
+    let own = "job 2 stays dead, because another job has its unique key";
+    browser
+        .submits("", "action=retry_or_ask&name=orders&job=2", &[own])
+        .await;
+}
+
+#[tokio::test]
+async fn ci_31_an_action_says_what_it_did_or_that_its_object_is_gone() {
+    let (store, queue, mut browser) = open("q").await;
+    queue.enqueue_batch(["x"; 2]).await.unwrap();
+    store.schedule("nightly", "@every 1d", "q", "{}").await.unwrap();
+    assert!(store.pause_schedule("nightly").await.unwrap());
+
+    for (form, notice) in [
+        ("cancel&name=q&job=1", "Cancelled job 1."),
+        (
+            "cancel&name=q&job=1",
+            "Nothing was changed: job 1 has ended already.",
+        ),
+        ("cancel_without_children&name=q&job=2", "Cancelled job 2."),
+        ("retry&name=q&job=1", "job 1 was retried or deleted already"),
+        ("signal&name=q&job=2&step=go&value=1", "job 2 has ended already"),
+        ("resume_schedule&name=nightly", "Resumed the schedule nightly."),
+        (
+            "resume_schedule&name=nightly",
+            "the schedule nightly was resumed already",
+        ),
+        ("pause_schedule&name=weekly", "the schedule weekly was removed"),
+    ] {
+        browser.submits("", &format!("action={form}"), &[notice]).await;
+    }
+}

@@ -2,6 +2,7 @@
 
 mod actions;
 mod finding;
+mod limits;
 
 use std::time::Duration;
 
