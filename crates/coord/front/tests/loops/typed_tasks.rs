@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use esker_coord::{
-    Attempt, Clock, JobError, NewJob, QueueOptions, Repeat, SettingsChange, Start, Store, Task, Worker,
+    Attempt, CancellationToken, Clock, JobError, NewJob, QueueOptions, Repeat, SettingsChange, Start, Store,
+    Task, WorkOptions, Worker,
 };
 use esker_coord_memory::{MemoryEngine, Options};
+use esker_coord_runtime::{AppCode, Declarations, JobOptions};
 use serde::{Deserialize, Serialize};
 
-use crate::world::{START, run};
+use crate::world::{START, run, run_ready_tasks};
 
 #[derive(Serialize, Deserialize)]
 struct Mail(String);
@@ -159,5 +161,58 @@ fn the_calls_of_a_claim_and_of_a_handler_round_a_duration_up_to_seconds() {
             let attempts = i64::from(job.payload.as_bytes() == b"retry");
             assert_eq!((job.run_at, job.attempts), (START + 5, attempts), "{job:?}");
         }
+    });
+}
+
+#[test]
+fn cd_12_a_schedule_declares_its_tasks_options_only_if_no_worker_has() {
+    run(async {
+        let store = open(&Clock::manual(START));
+        let mails = store.tasks::<Mail>().unwrap();
+        let plain = store.queue(Mail::QUEUE, QueueOptions::default()).unwrap();
+        let declared_attempts = async || {
+            let id = plain.enqueue("x").await.unwrap();
+            let job = plain.get_job(id).await.unwrap().unwrap();
+            assert!(plain.cancel(id).await.unwrap());
+            job.options.max_attempts
+        };
+        mails.schedule("ada", "@daily", mail("ada")).await.unwrap();
+        assert_eq!(declared_attempts().await, 7);
+
+        let newer = JobOptions {
+            max_attempts: Some(2),
+            ..JobOptions::default()
+        };
+        let mut code = AppCode::default();
+        code.add_queue(plain.clone(), SettingsChange::new(), newer)
+            .unwrap();
+        Declarations::store(&store, None, code).await.unwrap();
+        mails.schedule("bob", "@daily", mail("bob")).await.unwrap();
+        assert_eq!(declared_attempts().await, 2);
+
+        // The start of a worker replaces the declaration (CQ-27).
+        let stop = CancellationToken::new();
+        let working = Box::pin(mails.work(WorkOptions::default(), async |_, _| Ok(()), stop.clone()));
+        let stopping = async {
+            run_ready_tasks().await;
+            stop.cancel();
+        };
+        tokio::join!(working, stopping).0.unwrap();
+        assert_eq!(declared_attempts().await, 7);
+    });
+}
+
+#[test]
+fn cd_09_a_typed_task_cannot_take_the_schedule_of_another_queue() {
+    run(async {
+        let store = open(&Clock::manual(START));
+        store
+            .schedule("nightly", "@every 1d", "other", "x")
+            .await
+            .unwrap();
+        let mails = store.tasks::<Mail>().unwrap();
+        assert!(mails.schedule("nightly", "@hourly", mail("ada")).await.is_err());
+        let kept = store.get_schedule("nightly").await.unwrap().unwrap();
+        assert_eq!((kept.queue.as_str(), kept.spec.as_str()), ("other", "@every 1d"));
     });
 }

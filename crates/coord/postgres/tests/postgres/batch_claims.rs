@@ -273,3 +273,38 @@ async fn cq_03_a_group_of_acknowledgements_does_not_validate_a_stale_claim() {
     assert_eq!(scene.queue.ack_batch(mixed).await.unwrap(), 16);
     assert_eq!(scene.queue.ack_batch(&valid).await.unwrap(), 16);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cq_29_a_queue_with_a_limit_a_rate_or_turns_gets_no_batch() {
+    for change in [
+        SettingsChange::new().concurrency(1000),
+        SettingsChange::new().rate_per(1000, Duration::from_secs(1)),
+        SettingsChange::new().fair(true),
+    ] {
+        let scene = Scene::with_jobs(BATCH).await;
+        scene.queue.configure(change).await.unwrap();
+        assert_eq!(scene.claim_as_busy(BATCH).await.len(), 32);
+        assert_eq!(scene.jobs_in_batches().await, 0, "{change:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cq_29_a_batch_needs_32_ready_jobs_and_acknowledgements_of_its_own_queue() {
+    let scene = Scene::with_jobs(BATCH - 1).await;
+    assert_eq!(scene.claim_as_busy(100).await.len(), 31);
+    assert_eq!(scene.batches().await, 0, "too few jobs");
+
+    let other = scene.store.queue("other", QueueOptions::default()).unwrap();
+    other.enqueue_batch(["x"; 32]).await.unwrap();
+    let claimed = other.claim_batch("w", BATCH).await.unwrap();
+    assert_eq!(other.ack_batch(&claimed).await.unwrap(), 32);
+    scene.enqueue(NewJob::new("plain"), BATCH).await;
+    assert_eq!(scene.claim(BATCH).await.len(), 32);
+    assert_eq!(
+        scene.batches().await,
+        0,
+        "after acknowledgements in another queue"
+    );
+}

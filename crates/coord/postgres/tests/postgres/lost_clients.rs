@@ -159,3 +159,30 @@ async fn cj_61_the_job_of_a_dead_host_runs_again_and_that_of_a_working_one_does_
     transactions.remove(0).commit().await.unwrap();
     assert!(queue.claim_one("other").await.unwrap().is_none());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cj_61_an_acknowledgement_limits_idleness_to_its_own_jobs_visibility_timeout() {
+    let database = Database::with_tables();
+    let store = database.open().await;
+    let mut client = database.client().await;
+    // The server's setting holds no more than the second value.
+    for (visibility_timeout_s, limit) in [(90, "90s"), (10_000_000, "2147483s")] {
+        let options = QueueOptions {
+            visibility_timeout_s,
+            ..QueueOptions::default()
+        };
+        let queue = store.queue(limit, options).unwrap();
+        queue.enqueue("x").await.unwrap();
+        let job = queue.claim_one("w").await.unwrap().unwrap();
+
+        let mut transaction = client.transaction().await.unwrap();
+        assert!(
+            job.ack_in(&mut store.join(&mut transaction).unwrap())
+                .await
+                .unwrap()
+        );
+        assert_eq!(limits(&transaction).await, format!("10 2 30000 {limit}"));
+        transaction.commit().await.unwrap();
+    }
+}

@@ -78,3 +78,18 @@ async fn cq_40_a_queue_with_a_limit_or_with_turns_is_not_claimed_ahead() {
         assert_eq!(claim(&fx).await, [(1, 1)]);
     }
 }
+
+#[tokio::test]
+async fn cq_40_a_retry_is_not_claimed_ahead() {
+    let clock = Clock::manual(1_000_000);
+    let fx = Fixture::with(Settings {
+        clock: clock.clone(),
+        ..Settings::default()
+    });
+    fx.queue().enqueue_batch(batch(2)).await.unwrap();
+    for held in fx.queue().claim_batch("w", 2).await.unwrap() {
+        assert!(held.retry(None, Some(1)).await.unwrap());
+    }
+    clock.advance(1);
+    assert_eq!(claim(&fx).await, [(1, 2)]);
+}
