@@ -515,6 +515,8 @@ async fn relay_267_commands_add_and_remove_the_members_of_a_room() {
             Some("moderator"),
         ),
         (&["add", "club", &key], false, Some("moderator")),
+        (&["add", "club", &key, "--role", "admin"], true, Some("admin")),
+        (&["add", "club", &key, "--role", "admin"], false, Some("admin")),
         (&["remove", "club", &key], true, None),
         (&["remove", "club", &key], false, None),
         (&["add", "club", &key], true, Some("member")),
@@ -544,5 +546,14 @@ async fn relay_267_commands_add_and_remove_the_members_of_a_room() {
         last_admin.code != Some(0) && last_admin.stderr.contains("admin"),
         "{last_admin:?}"
     );
+    let demoted = folder.run(&[
+        "room",
+        "add",
+        "club",
+        &owner.public().to_string(),
+        "--role",
+        "member",
+    ]);
+    assert!(demoted.stderr.contains("the last admin must stay"), "{demoted:?}");
     folder.ok(&["check"]);
 }

@@ -152,4 +152,28 @@ mod tests {
             assert_eq!(panel.health(&mut Vec::new(), &inspection).unwrap().status, level);
         }
     }
+
+    #[test]
+    fn relay_262_the_health_report_covers_the_queue_of_each_hook_and_no_other() {
+        let hook = |name: &str| Hook::queue(name, esker_nostr::Filter::default(), name);
+        let panel = HookPanel::new(&[hook("first"), hook("second")]);
+        for (name, dead, waited, level) in [
+            ("second", 0, 61, Level::Warning),
+            ("second", 1, 0, Level::Warning),
+            ("foreign", 1, 61, Level::Ok),
+        ] {
+            let queue = QueueInspection {
+                name: name.into(),
+                dead,
+                oldest_ready_s: Some(waited),
+                ..QueueInspection::default()
+            };
+            let inspection = Inspection {
+                queues: vec![queue],
+                ..Inspection::default()
+            };
+            let finding = panel.health(&mut Vec::new(), &inspection).unwrap();
+            assert_eq!(finding.status, level, "{name}");
+        }
+    }
 }

@@ -38,7 +38,9 @@ async fn relay_264_a_file_in_a_bucket_is_found_removed_and_deleted_forever() {
         .to_owned();
     let (console, hash) = (Console::open(&folder, &relay), hash(PICTURE));
 
-    for text in [&url, &hash] {
+    let with_query = format!("{url}%3Ffrom%3Da/b");
+    let with_fragment = format!("{hash}%23top");
+    for text in [&url, &hash, &url.to_uppercase(), &with_query, &with_fragment] {
         console.answers(
             &format!("GET /admin/find?q={text}"),
             "",
@@ -50,6 +52,14 @@ async fn relay_264_a_file_in_a_bucket_is_found_removed_and_deleted_forever() {
         "",
         &["does not have this file"],
     );
+    for (author, button) in [(ANN, "1 file…</button>"), (BEN, "Ban and hide 0 events</button>")] {
+        let page = console.send(&format!("GET /admin/author/{}", key(author)), "");
+        let (_, ban) = page.split_once("value=\"deny\"").unwrap();
+        let (ban, _) = ban.split_once("</form>").unwrap();
+        assert!(ban.contains(button), "{ban}");
+        assert_eq!(ban.contains("name=\"ask\""), author == ANN, "{ban}");
+    }
+
     let page = format!("GET /admin/event/{hash}");
     console.answers(&page, "", &["image/png", "Remove the file"]);
 
@@ -86,6 +96,11 @@ async fn relay_264_a_file_in_a_bucket_is_found_removed_and_deleted_forever() {
         "GET /admin/changes",
         "",
         &["banned the file", "1 file hidden. It is deleted"],
+    );
+    console.answers(
+        &format!("GET /admin/find?q={url}"),
+        "",
+        &[&format!("location: /admin/event/{hash}")],
     );
     assert!(
         folder

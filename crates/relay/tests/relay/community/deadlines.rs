@@ -22,7 +22,13 @@ const DAY: i64 = 86_400;
 async fn relay_263_only_a_post_uses_a_link_and_its_session_ends_after_twelve_hours(engine: Engine) {
     let nodes = Nodes::start(engine, |builder| builder).await;
     let relay = nodes.relay(1);
-    for (header, is_secure) in [("", false), ("\r\nX-Forwarded-Proto: https", true)] {
+    for (header, is_secure) in [
+        ("", false),
+        ("\r\nX-Forwarded-Proto: https", true),
+        ("\r\nX-Forwarded-Proto: http", false),
+        ("\r\nOrigin: https://relay.example", true),
+        ("\r\nOrigin: http://relay.example", false),
+    ] {
         let link = sign_in_path(nodes.node(0).coordination(), nodes.clock.clone())
             .await
             .unwrap();
@@ -31,6 +37,7 @@ async fn relay_263_only_a_post_uses_a_link_and_its_session_ends_after_twelve_hou
             ("GET", 200, false),
             ("POST", 200, true),
             ("POST", 403, false),
+            ("GET", 403, false),
         ] {
             let (head, _) = send(relay, &format!("{method} {link} HTTP/1.1{header}"), "").await;
             assert!(
@@ -41,6 +48,7 @@ async fn relay_263_only_a_post_uses_a_link_and_its_session_ends_after_twelve_hou
                 [head.contains("set-cookie"), head.contains("; Secure")],
                 [signs_in, signs_in && is_secure]
             );
+            assert_eq!(head.contains("Max-Age=43200"), signs_in, "{head}");
         }
     }
 

@@ -21,7 +21,6 @@ use tokio::{
 };
 
 use super::{
-    browser::{Browser, form_of, has},
     nodes::{Engine, Nodes, community},
     person::{sorted, tags},
 };
@@ -45,7 +44,6 @@ on_every_engine! {
     relay_52_a_waiting_job_outlives_its_event_unless_a_moderator_deletes_it,
     relay_111_two_bots_stop_answering_each_other,
     relay_112_retry_after_holds_back_the_retry_and_the_other_jobs,
-    relay_268_run_now_sends_a_job_that_a_retry_after_holds_back,
 }
 
 fn filter(json: &str) -> Filter {
@@ -270,7 +268,7 @@ async fn serve(listener: &TcpListener, status: u16) -> (String, HashMap<String, 
     serve_with(listener, status, "location: /other").await
 }
 
-async fn serve_with(
+pub(super) async fn serve_with(
     listener: &TcpListener,
     status: u16,
     header: &str,
@@ -567,35 +565,4 @@ async fn relay_112_retry_after_holds_back_the_retry_and_the_other_jobs(engine: E
     })
     .await;
     assert_eq!(jobs.iter().map(|job| job.attempts).collect::<Vec<_>>(), [1, 0]);
-}
-
-async fn relay_268_run_now_sends_a_job_that_a_retry_after_holds_back(engine: Engine) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}/", listener.local_addr().unwrap());
-    let secret = format!("whsec_{}", STANDARD.encode([9; 32]));
-    let hook = Hook::web("web", filter("{}"), &url, &secret);
-    let mut nodes = Nodes::start(engine, move |builder| builder.hook(hook.clone())).await;
-    let browser = Browser::local(&nodes).await;
-    nodes.stop(1).await;
-    let relay = nodes.relay(0);
-    let event = nodes.person(0, 1).await.does(1, &[]).await;
-    serve_with(&listener, 429, "retry-after: 3600").await;
-
-    browser.sees(relay, "/work", "web retrying").await;
-    browser.sees(relay, "", "Warning hooks: web is retrying").await;
-
-    let page = "/work?queue=hook.web&job=1";
-    let form = form_of(&browser.html(relay, page).await, "Run now");
-    has(
-        &browser
-            .submit(relay, page, &format!("{form}&action=run_now"))
-            .await,
-        &["Ended the wait of job 1."],
-    );
-    let (_, headers, _) = serve_with(&listener, 200, "x-note: fine").await;
-    assert_eq!(headers["webhook-id"], id(&event));
-    browser
-        .sees(relay, &format!("{page}&notice=0"), "Job 1 has finished")
-        .await;
-    browser.sees(relay, "", "no job is dead").await;
 }
