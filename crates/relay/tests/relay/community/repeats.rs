@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     administration::{OPERATOR, ask},
-    support::{id, key, note},
+    support::{id, key, note, sign},
 };
 
 on_every_engine! {
@@ -18,6 +18,7 @@ on_every_engine! {
     relay_260_adding_a_member_again_is_new_only_while_the_membership_has_an_end,
     relay_260_an_admins_ban_is_new_if_a_moderators_does_not_reach_the_event,
     relay_260_the_undo_of_a_third_ban_restores_what_was_before_the_first,
+    relay_260_each_form_of_a_room_acts_once,
     relay_269_only_a_member_who_lacks_the_role_uses_up_a_valid_invite,
 }
 
@@ -121,6 +122,41 @@ async fn relay_260_the_undo_of_a_third_ban_restores_what_was_before_the_first(en
         commands.entries(Subject::Author),
         [(key(1), Value::Allowed(String::new()))]
     );
+}
+
+async fn relay_260_each_form_of_a_room_acts_once(engine: Engine) {
+    let nodes = Nodes::start(engine, |builder| {
+        community(builder).rules(|rules| rules.lists.only_allowed = true)
+    })
+    .await;
+    let relay = nodes.relay(0);
+    let browser = Browser::of(&nodes, OPERATOR).await;
+    ask(relay, "allowpubkey", json!([key(1)])).await;
+    let mut owner = nodes.person(0, 1).await;
+    for room in ["h kept", "h back", "h gone"] {
+        owner.does(9007, &[room]).await;
+    }
+    for room in ["h back", "h gone"] {
+        owner.does(9008, &[room]).await;
+    }
+    relay.store(&[sign(1, 9, &[vec!["h", "lost"]], "")]).await;
+
+    let people = format!("key={}&admin={}", key(2), key(1));
+    for (action, room, done) in [
+        ("add", "kept", "counts only once they are a member of the relay"),
+        ("remove", "kept", "Removed "),
+        ("undelete", "back", "Brought back the room"),
+        ("delete", "gone", "Freed the room"),
+        ("purge", "gone", "Purged the room"),
+        ("adopt", "lost", "Adopted the room"),
+    ] {
+        let form = format!("action={action}&id={room}&{people}");
+        has(&browser.submit(relay, "/rooms", &form).await, &[done]);
+        has(
+            &browser.submit(relay, "/rooms", &form).await,
+            &["Nothing was changed", "already"],
+        );
+    }
 }
 
 async fn relay_269_only_a_member_who_lacks_the_role_uses_up_a_valid_invite(engine: Engine) {

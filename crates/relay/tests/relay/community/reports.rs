@@ -228,11 +228,11 @@ mod files {
     use super::{Browser, Engine, Nodes, form_of, has, reported};
     use crate::{
         administration::{OPERATOR, send, signed},
-        support::{NOW, key, sign},
+        support::{NOW, key, sign, until},
     };
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn relay_265_a_file_is_reported_beside_its_owner_until_it_is_removed() {
+    async fn relay_265_a_file_is_reported_beside_its_owner_except_while_it_is_removed() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().to_owned();
         let nodes = Nodes::start(Engine::Memory, move |builder| {
@@ -283,5 +283,12 @@ mod files {
         let removal = form_of(&browser.html(relay, "/reports").await, "Remove the file");
         browser.submit(relay, "/change", &removal).await;
         assert_eq!(reported(&browser, &nodes).await, [0, 1, 0]);
+
+        // A restored file has no deadline, and its reports are open again (RELAY-264).
+        let deadline = "1 file hidden by bans will be deleted in";
+        browser.sees(relay, "", deadline).await;
+        browser.undo(relay, "Undo").await;
+        until(async || reported(&browser, &nodes).await == [0, 1, 1]).await;
+        until(async || !browser.read(relay, "").await.contains(deadline)).await;
     }
 }
