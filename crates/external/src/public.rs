@@ -82,13 +82,14 @@ mod tests {
     fn relay_249_only_the_public_internet_is_public() {
         let private = "127.0.0.1 0.0.0.0 10.1.2.3 172.16.0.1 192.168.1.1 169.254.1.1 100.64.0.1 224.0.0.1 255.255.255.255 \
             [::1] [::] [::ffff:10.0.0.1] [fd00::1] [fe80::1] [64:ff9b::a00:1] [2002:7f00:1::] \
+            100.127.255.255 192.0.0.8 198.18.0.1 198.19.0.1 240.0.0.1 [1fff::1] [4000::1] a.lan home.arpa \
             localhost LOCALHOST. a.localhost printer nas.local db.internal";
         for host in private.split(' ') {
             assert!(is_private_host(host), "{host}");
         }
-        for host in
-            "203.0.113.7 100.128.0.1 [2001:db8::1] [64:ff9b::cb00:7107] relay.example a.onion".split(' ')
-        {
+        let public = "203.0.113.7 100.128.0.1 [2001:db8::1] [64:ff9b::cb00:7107] relay.example a.onion \
+            100.63.255.255 192.0.2.1 198.20.0.1 223.255.255.1 [2002:cb00:7107::] [3fff::1] [::ffff:203.0.113.7]";
+        for host in public.split(' ') {
             assert!(!is_private_host(host), "{host}");
         }
     }

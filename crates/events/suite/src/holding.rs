@@ -335,3 +335,29 @@ pub async fn store_q06_a_request_deletes_the_old_versions_that_it_covers(world: 
     world.submit(&list(4)).await;
     assert_eq!(old_dates(&world, ALICE).await, [6]);
 }
+
+pub async fn store_q06_the_limit_is_for_the_old_versions_of_one_address(world: World) {
+    let dated = |author, kind, at| event(author, kind, at, &[["d", ""]], "");
+    let profiles: Arc<VersionRule> = Arc::new(|old| old.kind() == 0);
+    let others: Arc<VersionRule> = Arc::new(|old| old.kind() != 0);
+    quarantine(&world).keep_versions(&profiles);
+    quarantine(&world).keep_versions(&others);
+    let banned = dated(ALICE, 3, 7);
+    world.put([&banned]).await;
+    assert_eq!(hold(&world, 7, [&banned]).await, 1);
+
+    // An addressable event has no old versions.
+    for (author, kind, dates) in [
+        (ALICE, 0, 1..=2),
+        (BOB, 3, 3..=4),
+        (ALICE, 30_023, 5..=6),
+        (ALICE, 3, 11..=32),
+    ] {
+        let batch = dates.map(|at| dated(author, kind, at)).collect();
+        world.store.insert_batch(batch).await;
+    }
+    let expected: Vec<i64> = [1].into_iter().chain(12..32).collect();
+    assert_eq!(old_dates(&world, ALICE).await, expected);
+    assert_eq!(old_dates(&world, BOB).await, [3]);
+    has(&world, 7, [&banned]).await;
+}

@@ -220,6 +220,37 @@ mod tests {
                 "about removed, name changed, picture added",
             ),
             (profile(r#"{"name":"a"}"#), profile("no JSON"), "name removed"),
+            (follows(0..2), follows(0..3), "2 → 3 follows"),
+            (
+                list(10_050, "relay", 0..2, ""),
+                list(10_050, "relay", 0..1, ""),
+                "2 → 1 relay",
+            ),
+            (
+                list(10_000, "p", 0..1, ""),
+                list(10_000, "t", 0..1, "secret"),
+                "1 → 1 public mute (1 added, 1 removed); has private mutes",
+            ),
+            (
+                list(10_000, "e", 0..2, ""),
+                list(10_000, "client", 0..2, ""),
+                "2 → 0 public mutes",
+            ),
+            (
+                profile(r#"{"name":"a"}"#),
+                profile(r#"{"name":"a","about":null}"#),
+                "the same fields",
+            ),
+            (
+                profile("{}"),
+                profile(r#"{"a":1,"b":1,"c":1,"d":1,"e":1,"f":1,"g":1,"h":1}"#),
+                "a added, b added, c added, d added, e added, f added, g added, h added",
+            ),
+            (
+                profile("{}"),
+                profile(r#"{"a":1,"b":1,"c":1,"d":1,"e":1,"f":1,"g":1,"h":1,"i":1}"#),
+                "a added, b added, c added, d added, e added, f added, g added, h added, and 1 more change",
+            ),
         ] {
             assert_eq!(summary(Some(&before), &after), expected);
         }

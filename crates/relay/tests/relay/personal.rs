@@ -1,5 +1,7 @@
 //! A personal relay: its owner's network, the lists that it fetches, and the pages of old versions.
 
+mod boundaries;
+
 use std::sync::Arc;
 
 use esker_events_api::{Clock, EventStore};

@@ -363,3 +363,12 @@ fn relay_286_the_report_says_that_the_follow_list_is_empty() {
         "{done:?}"
     );
 }
+
+#[test]
+fn relay_252_the_history_needs_an_owner() {
+    let done = Folder::new().run(&["sync", "--history"]);
+    assert!(
+        done.code == Some(2) && done.stderr.contains("relay.pubkey"),
+        "{done:?}"
+    );
+}

@@ -118,3 +118,25 @@ fn relay_242_the_owner_restores_an_overwritten_list_in_her_browser() {
     let text = nostr_tools::run("versions.mjs", &[&relay.url, &format!("{OWNER:02x}").repeat(32)]);
     assert!(text.ends_with("all steps passed\n"), "{text}");
 }
+
+#[test]
+fn relay_243_a_merge_leaves_out_and_reports_the_versions_without_a_newer_one() {
+    let folder = init(&[]);
+    let lists = lists(OWNER);
+    import(&folder, &lists);
+    import(
+        &folder,
+        [&sign(OWNER, 5, 0, &[&format!("e {}", lists[3].id())], "")],
+    );
+    folder.ok(&["backup", "backup.db"]);
+
+    // The destination's version is newer than only the oldest.
+    let other = Folder::new();
+    import(&other, [&lists[1]]);
+    let done = other.run(&["restore", "--merge", folder.path("backup.db").to_str().unwrap()]);
+    assert!(
+        done.stdout.contains("old versions of profiles and lists: 1"),
+        "{done:?}"
+    );
+    assert_eq!(summaries(&other, &[&key(OWNER)]), ALL[2..]);
+}

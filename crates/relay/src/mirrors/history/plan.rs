@@ -358,4 +358,110 @@ mod tests {
                 .contains("only the lists of 20 allowed authors")
         );
     }
+
+    /// The kinds, out of some, for which a relay with this marker is asked. A tag's name follows the kind of a mention.
+    fn requested(marker: &str, edit: fn(&mut Rules)) -> String {
+        let found = plan(&[format!("wss://a.example {marker}")], edit);
+        let filters = found.sources["wss://a.example"].filters();
+        let owner = Keys::from_seed(1).public().to_string();
+        let own = [3, 5, 62, 1].map(|kind| (1, kind, ""));
+        let mentions = [1, 9735, 3, 4, 1059].map(|kind| (2, kind, "p"));
+        let roots = [1111, 9735, 1].map(|kind| (2, kind, "P"));
+
+        let mut kinds = Vec::new();
+        for (author, kind, name) in own.into_iter().chain(mentions).chain(roots) {
+            let tags = (!name.is_empty()).then(|| vec![name, &*owner]);
+            let event = Keys::from_seed(author).sign(kind, 0, tags.as_slice(), "");
+            if filters.iter().any(|filter| filter.matches(&event)) {
+                kinds.push(format!("{kind}{name}"));
+            }
+        }
+        kinds.join(" ")
+    }
+
+    #[test]
+    fn relay_248_the_marker_and_the_settings_decide_what_a_relay_is_asked_for() {
+        let all = "3 5 62 1 1p 9735p 1111P 9735P";
+        assert_eq!(requested("", |_| {}), all);
+        assert_eq!(requested("write", |_| {}), "3 5 62 1");
+        assert_eq!(requested("read", |_| {}), "3 5 62 1p 9735p 1111P 9735P");
+        assert_eq!(
+            requested("", |rules| rules.personal.fetch_history = false),
+            "3 5 62"
+        );
+        assert_eq!(requested("", |rules| rules.lists.only_allowed = true), "3 5 62 1");
+    }
+
+    #[test]
+    fn relay_249_only_the_thirteenth_entry_is_too_many() {
+        let entries: Vec<_> = (1..=13).map(|number| format!("wss://{number}.example")).collect();
+        for (length, refused) in [(12, 0), (13, 1)] {
+            let found = plan(&entries[..length], |_| {});
+            assert_eq!(found.sources.len(), 12);
+            assert_eq!(found.report.relays.len(), refused);
+        }
+    }
+
+    #[test]
+    fn relay_249_the_relays_other_url_is_skipped_and_a_repeated_entry_is_reported_once() {
+        let entries = ["ws://alias.example", "nonsense", "nonsense"].map(String::from);
+        let found = plan(&entries, |rules| {
+            rules.info.other_urls = vec!["wss://alias.example".into()];
+        });
+        assert!(found.sources.is_empty());
+        assert_eq!(found.report.relays.len(), 1);
+    }
+
+    #[test]
+    fn relay_248_the_first_of_20_owners_is_the_relays_own_key() {
+        let mut authors: Vec<_> = (1..=21).map(|seed| Keys::from_seed(seed).public()).collect();
+        authors.sort_unstable();
+        for (count, has_gap) in [(20, false), (21, true)] {
+            let last = authors[count - 1];
+            let settings = settings(|rules| {
+                rules.info.pubkey = last.to_string();
+                rules.operators.clear();
+                rules.lists.authors.allowed = authors[..count].iter().copied().collect();
+            });
+            assert_eq!(settings.owners(), [&[last][..], &authors[..19]].concat());
+            let report = Plan::new(&settings, &[]).report.to_string();
+            assert_eq!(report.contains("only the lists of 20"), has_gap, "{report}");
+        }
+    }
+
+    #[test]
+    fn relay_284_the_read_relays_are_asked_for_gift_wraps_only_without_a_usable_inbox() {
+        let owner = Keys::from_seed(1);
+        let settings = settings(|rules| {
+            rules.info.pubkey = owner.public().to_string();
+            rules.operators.clear();
+            rules.personal.fetch_history = true;
+        });
+        let relays = [
+            vec!["r", "wss://read.example", "read"],
+            vec!["r", "wss://read.example"],
+            vec!["r", "wss://write.example", "write"],
+        ];
+
+        for (inbox, expected) in [
+            (
+                "wss://inbox.example",
+                &[
+                    r#"inbox.example' '{"kinds":[1059]"#,
+                    r#"read.example' '{"kinds":[4]"#,
+                ][..],
+            ),
+            ("nonsense", &[r#"read.example' '{"kinds":[4,1059]"#]),
+        ] {
+            let lists = [
+                owner.sign(10_002, 0, &relays, ""),
+                owner.sign(10_050, 0, &[vec!["relay", inbox]], ""),
+            ];
+            let commands = Plan::new(&settings, &lists).report.message_commands;
+            assert_eq!(commands.len(), expected.len(), "{commands:?}");
+            for (command, part) in commands.iter().zip(expected) {
+                assert!(command.contains(part), "{command}");
+            }
+        }
+    }
 }

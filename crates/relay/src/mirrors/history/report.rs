@@ -206,4 +206,66 @@ mod tests {
             assert_eq!(report.needs_operator(), expected, "{report}");
         }
     }
+
+    fn state_of(edit: fn(&mut Status), failure: Option<&Error>) -> RelayState {
+        let mut status = Status::default();
+        edit(&mut status);
+        RelayReport::of("wss://a.example", &status, failure).state
+    }
+
+    #[test]
+    fn relay_250_the_state_of_a_relay_follows_from_its_status_and_its_failure() {
+        use RelayState::{Complete, Fetching, Partial, Refused, Unreachable};
+        let catch_up = |status: &mut Status| status.phase = Phase::CaughtUp;
+        let interrupt = |status: &mut Status| status.phase = Phase::Interrupted("why".into());
+        let leave_gap = |status: &mut Status| {
+            status.phase = Phase::CaughtUp;
+            status.doubts.push("why".into());
+        };
+        assert_eq!(state_of(|_| {}, None), Fetching);
+        assert_eq!(state_of(catch_up, None), Complete);
+        assert_eq!(state_of(leave_gap, None), Partial);
+        assert_eq!(state_of(interrupt, None), Unreachable);
+        assert_eq!(state_of(|status| status.is_shut_out = true, None), Refused);
+
+        let refusal = Error::Refused("why".into());
+        let loss = Error::Lost { reason: "why".into() };
+        assert_eq!(state_of(catch_up, Some(&refusal)), Refused);
+        assert_eq!(state_of(catch_up, Some(&loss)), Partial);
+    }
+
+    #[test]
+    fn relay_250_only_a_complete_relay_becomes_partial_for_something_that_is_missing() {
+        use RelayState::{Complete, Fetching, Partial, Refused, Unreachable};
+        let relay = |state| RelayReport::new("wss://a.example".into(), state, "why");
+        for state in [Fetching, Partial, Refused, Unreachable] {
+            assert_eq!(relay(state).lacking(Some("lost")), relay(state));
+            assert_eq!(relay(state).awaiting(Some("soon")), relay(state));
+        }
+        assert_eq!(relay(Complete).lacking(None).awaiting(None), relay(Complete));
+        assert_eq!(relay(Complete).lacking(Some("lost")).state, Partial);
+        assert_eq!(relay(Complete).awaiting(Some("soon")).state, Partial);
+    }
+
+    #[test]
+    fn relay_285_a_missing_list_is_a_cause_once_no_relay_is_fetching() {
+        use RelayState::{Complete, Fetching, Refused};
+        let report = |states: &[RelayState]| {
+            let relay = |state: &RelayState| RelayReport::new("wss://a.example".into(), *state, "why");
+            HistoryReport {
+                relays: states.iter().map(relay).collect(),
+                gaps: vec!["no list".into()],
+                message_commands: vec!["esker sync".into()],
+            }
+        };
+        assert!(!report(&[Complete, Fetching]).needs_operator());
+        assert!(report(&[Complete]).needs_operator());
+        assert!(!report(&[Complete]).is_complete());
+
+        let text = report(&[Complete, Fetching, Refused]).to_string();
+        assert_eq!(
+            causes(&text).collect::<Vec<_>>(),
+            ["wss://a.example: refused (why)", "no list"]
+        );
+    }
 }
