@@ -166,6 +166,12 @@ fn relay_228_a_misspelt_variable_that_would_limit_access_stops_the_start() {
         ("ESKER_policy.readers", "ESKER_POLICY_READERS"),
         ("ESKER_READERS", "ESKER_POLICY_READERS"),
         ("ESKER_EVENTS_PRIVATE_KIND", "ESKER_EVENTS_PRIVATE_KINDS"),
+        ("ESKER_POLICY_READE", "ESKER_POLICY_READERS"),
+        ("ESKER_PERSONAL_TRUSTNETWORK", "ESKER_PERSONAL_TRUST_NETWORK"),
+        ("ESKER_ROOMS_ENABLE", "ESKER_ROOMS_ENABLED"),
+        ("ESKER_MEMBERS_ENABLE", "ESKER_MEMBERS_ENABLED"),
+        ("ESKER_MEDIA_BY_LINKS", "ESKER_MEDIA_BY_LINK"),
+        ("ESKER_OUTBOUND_PROXI", "ESKER_OUTBOUND_PROXY"),
     ] {
         let refused = run("config", name);
         let hint = format!("did you mean {meant}?");
@@ -182,6 +188,8 @@ fn relay_228_a_misspelt_variable_that_would_limit_access_stops_the_start() {
         "ESKER_ENABLED",
         "ESKER_POLICY_PORT",
         "ESKER_RELAY_NAMES",
+        // This one is three edits away.
+        "ESKER_POLICY_READ",
     ] {
         assert_eq!(run("config", name).code, Some(0), "{name}");
     }
@@ -243,4 +251,6 @@ fn relay_228_an_empty_list_or_variable_opens_nothing() {
         closed.code == Some(0) && !closed.stdout.contains("ESKER_POLICY_READ_KINDS"),
         "{closed:?}"
     );
+    let harmless = run("relay.description = 'Ours'", "ESKER_RELAY_DESCRIPTION");
+    assert_eq!(harmless.code, Some(0), "{harmless:?}");
 }

@@ -138,6 +138,7 @@ async fn relay_230_a_relay_without_rooms_lets_no_client_make_one_private() {
         (9002, "private", true),
         (9007, "hidden", true),
         (9002, "public", false),
+        (9, "private", false),
     ] {
         let edit =
             Keys::from_seed(OPERATOR).sign(kind, Clock::system().now(), &[vec!["h", "den"], vec![flag]], "");
@@ -156,6 +157,7 @@ async fn relay_230_a_remote_client_sends_private_events_only_where_a_recipient_c
     for (args, kind, is_accepted) in [
         (&[][..], 1059, false),
         (&[], 1, true),
+        (&["--set", "events.private_kinds=44"], 44, false),
         (&["--url", "wss://a.example"], 1059, true),
     ] {
         let folder = Folder::new();

@@ -191,6 +191,9 @@ impl Copier for DeletedEvents {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use esker_events_api::Observing;
     use esker_events_memory::MemoryStore;
     use esker_nostr::Keys;
 
@@ -221,5 +224,52 @@ mod tests {
             assert_eq!(add(&store, deletion).await.unwrap(), added, "{time}");
         }
         assert!(read(&store).await.unwrap().into_keys().eq([3, 4].map(name)));
+    }
+
+    #[tokio::test]
+    async fn relay_233_a_deletion_covers_its_events_and_older_matches_at_once_but_no_withdrawal() {
+        let keys = Keys::from_seed(1);
+        let event = |kind: u16, at: i64| keys.sign(kind, at, &[vec!["t", "a"]], "");
+        let own = || Filter::default().authors([keys.public()]);
+        let offered = [
+            (1, 5),
+            (1, 10),
+            (1, 20),
+            (1, 30),
+            (1, 31),
+            (5, 5),
+            (62, 5),
+            (7, 5),
+        ];
+
+        for (filter, expected) in [
+            (own(), &[(1, 5), (1, 10), (1, 20), (1, 30), (7, 5)][..]),
+            (own().limit(2), &[(1, 20), (1, 30)]),
+            (own().kinds([7]), &[]),
+        ] {
+            let store: Arc<dyn EventStore> =
+                Arc::new(MemoryStore::open(esker_events_api::Options::default()));
+            store
+                .insert_batch([10, 20, 30].map(|at| Arc::new(event(1, at))).into())
+                .await;
+            let cache = Arc::new(DeletedCache::default());
+            let observer = Arc::clone(&cache);
+            let _observing = Observing::new(&store, move |changes| observer.observe(changes));
+            assert!(!cache.has(&*store, &event(1, 30)).await.unwrap());
+
+            let deleted = DeletedEvents::find(&*store, slice::from_ref(&filter))
+                .await
+                .unwrap();
+            deleted.save(&*store).await.unwrap();
+            store.delete([filter.clone()].into()).await.unwrap();
+            for (kind, at) in offered {
+                let is_declined = cache.has(&*store, &event(kind, at)).await.unwrap();
+                assert_eq!(
+                    is_declined,
+                    expected.contains(&(kind, at)),
+                    "{filter}: {kind} at {at}"
+                );
+            }
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! The decisions, on settings that are made up. People are the seeds of their keys.
 
 mod changing;
+mod inheriting;
 mod reading;
 mod retention;
 mod rights;

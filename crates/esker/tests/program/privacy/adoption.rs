@@ -11,9 +11,10 @@ fn deletion(person: u8, target: &Event) -> Event {
 
 #[tokio::test]
 async fn relay_282_an_adopted_room_keeps_its_moderators_deletions_and_reports_the_others() {
-    let messages =
-        ["by admin", "by moderator", "by stranger"].map(|content| sign(READER, 9, &["h pond"], content));
+    let messages = ["by admin", "by moderator", "by stranger", "by operator"]
+        .map(|content| sign(READER, 9, &["h pond"], content));
     let note = sign(READER, 1, &[], "note");
+    let operator = 9;
     let moderation = [
         sign(
             OWNER,
@@ -21,12 +22,29 @@ async fn relay_282_an_adopted_room_keeps_its_moderators_deletions_and_reports_th
             &["h pond", &format!("p {} moderator", key(MEMBER))],
             "",
         ),
+        // Neither a plain membership nor a role from a stranger counts.
+        sign(
+            OWNER,
+            9000,
+            &["h pond", &format!("p {} member", key(STRANGER))],
+            "",
+        ),
+        sign(
+            STRANGER,
+            9000,
+            &["h pond", &format!("p {} admin", key(STRANGER))],
+            "",
+        ),
+        deletion(operator, &messages[3]),
         deletion(OWNER, &messages[0]),
         deletion(MEMBER, &messages[1]),
         deletion(STRANGER, &messages[2]),
         deletion(OWNER, &note),
     ];
-    let ours = folder("rooms.enabled = true");
+    let ours = folder(&format!(
+        "rooms.enabled = true\nrelay.pubkey = '{}'",
+        key(operator)
+    ));
     ours.pipe(
         &["import", "-"],
         &lines(messages.iter().chain(&moderation).chain([&note])),

@@ -6,7 +6,7 @@ use super::{
     MEMBER, OWNER, READER, STRANGER, folder, is_mirror_complete, key, keys, offer, only_members, sign,
     stored, wait_for_shortfall, words,
 };
-use crate::support::{Client, Relay, lines, until};
+use crate::support::{Client, Relay, lines, until, wait_for_line};
 
 #[tokio::test]
 async fn relay_194_a_members_key_fetches_other_peoples_events_only_into_a_closed_store() {
@@ -365,4 +365,19 @@ async fn relay_286_move_in_warns_of_no_foreign_key_and_begins_a_refusal_with_its
         refused.stderr.starts_with("error: nothing was moved"),
         "{refused:?}"
     );
+}
+
+#[tokio::test]
+async fn relay_283_a_mirror_warns_of_the_keys_own_event_that_becomes_public() {
+    let theirs = folder(&only_members("readers"));
+    let source = Relay::start(&theirs, &[]);
+    offer(&source, READER, &[sign(READER, 1, &[], "note")]).await;
+
+    let ours = folder(&format!(
+        "[[mirror]]\nurl = '{}'\nkey_file = 'reader.key'",
+        source.url
+    ));
+    let mut relay = Relay::start(&ours, &[]);
+    until(async || stored(&ours).contains("note")).await;
+    wait_for_line(&mut relay.stderr, "anyone can read the key's own events here");
 }

@@ -35,6 +35,8 @@ fn relay_229_a_relay_that_has_lost_its_file_does_not_start_empty() {
         refusal.contains("esker restore") && refusal.contains("esker.db-seen"),
         "{refusal}"
     );
+    let import = folder.pipe(&["import", "-"], b"");
+    assert!(import.stderr.contains("esker.db-seen"), "{import:?}");
     assert!(!folder.path("esker.db").exists());
     let report = folder.run(&[
         "doctor",

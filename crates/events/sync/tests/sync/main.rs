@@ -10,3 +10,4 @@ mod mirroring;
 mod sources;
 mod support;
 mod uploading;
+mod withdrawals;
