@@ -14,7 +14,7 @@ use esker_nostr::Keys;
 use esker_support::table;
 use serde_json::json;
 
-use super::{percentiles, publish, times, visit};
+use super::{percentiles_cell, percentiles_json, publish, visit};
 use crate::{
     Program, measure,
     relay::{Relay, Target},
@@ -79,15 +79,15 @@ pub(crate) async fn run(program: &dyn Program, args: BanArgs) -> anyhow::Result<
         rows.add_row([
             phase,
             &format!("{seconds:.1}"),
-            &times(&client.publish),
-            &times(&client.query),
+            &percentiles_cell(&client.publish),
+            &percentiles_cell(&client.query),
             &client.failed.to_string(),
         ]);
         figures.push(json!({
             "phase": phase,
             "seconds": seconds,
-            "publish_ms": percentiles(&client.publish),
-            "query_ms": percentiles(&client.query),
+            "publish_ms": percentiles_json(&client.publish),
+            "query_ms": percentiles_json(&client.query),
             "failed": client.failed,
         }));
     }

@@ -37,7 +37,7 @@ impl JobDatabase {
             Location::Postgres(url) => match Self::find_on_postgres(url).await {
                 // The server is unreachable. Report that now, because the ordinary open would wait as long again.
                 Err(error) if error.is_unavailable() => {
-                    Err(anyhow::Error::new(error).context(super::cannot_open_postgres(url)))
+                    Err(anyhow::Error::new(error).context(esker_jobs::store::cannot_open_postgres(url)))
                 }
                 found => Ok(found.ok().flatten()),
             },

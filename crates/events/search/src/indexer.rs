@@ -228,7 +228,7 @@ impl Indexer {
                     () = self.wake_folder.notified() => {}
                 },
                 IndexerMode::Client if writer.at() == before => {
-                    self.while_open(self.wait_for_client_work()).await?
+                    self.while_open(self.wait_for_client_work()).await?;
                 }
                 // The log has advanced, and another process may still be writing, so read again after the pause.
                 IndexerMode::Client => {}

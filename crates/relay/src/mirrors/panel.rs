@@ -189,7 +189,7 @@ mod tests {
         });
         let statuses = reasons.map(|reason| ServiceStatus {
             name: String::new(),
-            health: crate::mirrors::health(&declining(reason)),
+            health: crate::mirrors::service::health(&declining(reason)),
             text: String::new(),
         });
 

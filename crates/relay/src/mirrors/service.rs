@@ -61,7 +61,7 @@ pub(super) fn create(node: &Arc<Node>, task: MirrorTask) -> (Service, MirrorHand
     )
 }
 
-fn health(status: &Status) -> Health {
+pub(super) fn health(status: &Status) -> Health {
     let delivers_nothing = status.figures.transferred() == 0 && !status.refused.is_empty();
     match status.phase {
         Phase::Interrupted(_) => Health::Failing,

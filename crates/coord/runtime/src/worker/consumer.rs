@@ -224,7 +224,7 @@ impl Consumer {
                 );
                 Ok(())
             }
-            handled = pin!(self.handle_batches_with_retries(progress, handler, &until.stop).fuse()) => handled,
+            ended = pin!(self.handle_batches_with_retries(progress, handler, &until.stop).fuse()) => ended,
             () = pin!(grace_is_over.fuse()) => Ok(()),
         };
 

@@ -6,9 +6,7 @@ use super::in_memory;
 use crate::{
     admin::{details, inspect, slices},
     locks,
-    queues::{
-        self, acks, claimed_jobs, claims, dead, dying, expired, jobs, new_jobs, places, polls, settings,
-    },
+    queues::{acks, claimed_jobs, claims, dead, dying, expired, jobs, new_jobs, places, polls, settings},
     schedules, streams,
     worker::maintenance,
 };

@@ -282,7 +282,7 @@ impl WebSocketSink {
                     timer.read(written, Instant::now());
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.wait_until_writable(&timer).await?
+                    self.wait_until_writable(&timer).await?;
                 }
                 Err(error) => return Err(error),
             }

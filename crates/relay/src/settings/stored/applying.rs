@@ -22,7 +22,7 @@ impl StoredSettings {
         self.number = number;
         match record {
             Record::Change { change, by, at } => {
-                self.apply_change(AppliedChange::new(number, change, by, at))
+                self.apply_change(AppliedChange::new(number, change, by, at));
             }
             Record::Together { changes } => self.history.join_into_action(changes),
             Record::Done {

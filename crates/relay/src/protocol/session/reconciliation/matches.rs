@@ -1,6 +1,6 @@
 //! The events that matched a filter when a reconciliation began (RELAY-11).
 //!
-//! A *segment* is about [`RUN`] consecutive [`Item`]s, each of which is an event's time and id. Its sum is enough for a
+//! A *segment* is about [`ITEMS_PER_RUN`] consecutive [`Item`]s, each of which is an event's time and id. Its sum is enough for a
 //! fingerprint, and it is *loaded* if its items are in memory. The [`Set`] holds all segments, oldest first, and
 //! computes the answers to the client's messages.
 //!
@@ -12,7 +12,7 @@ use std::{collections::VecDeque, mem::take, ops::RangeInclusive, time::Duration}
 use esker_events_api::{Detail, Error, EventStore, Query};
 use esker_nostr::{
     Filter,
-    negentropy::{Answer, Item, RUN, Role, Set, Step, Sum, cut},
+    negentropy::{Answer, ITEMS_PER_RUN, Item, Role, Set, Step, Sum, cut},
 };
 
 /// The time that each event found adds to its query's budget: about one disk read. A separate limit bounds the
@@ -186,7 +186,7 @@ impl Matches {
         for item in items.filter(|item| (Item::START..Item::END).contains(item)) {
             // A segment ends only between two seconds, so that a query by time can read it again.
             if makes_segments
-                && self.items.len() >= RUN
+                && self.items.len() >= ITEMS_PER_RUN
                 && let Some(last) = self.items.last().filter(|last| last.time > item.time)
             {
                 self.end_segment(Item::at(last.time));
@@ -198,9 +198,9 @@ impl Matches {
 
     /// Turns the collected `items` into segments, the oldest of which begins at `start`.
     fn end_segment(&mut self, start: Item) {
-        // The newest segments stay loaded. So do more than `2 * RUN` items, which only a crowded second can cause: they
+        // The newest segments stay loaded. So do more than `2 * ITEMS_PER_RUN` items, which only a crowded second can cause: they
         // are split within that second, and a query cannot select part of a second to read it again.
-        if self.segments.len() < self.keeps_newest || self.items.len() > 2 * RUN {
+        if self.segments.len() < self.keeps_newest || self.items.len() > 2 * ITEMS_PER_RUN {
             self.segments
                 .extend(loaded_segments(start, take(&mut self.items)));
         } else {
@@ -223,7 +223,7 @@ fn sum(items: &[Item]) -> Sum {
 fn loaded_segments(from: Item, mut items: Vec<Item>) -> Vec<Segment> {
     // This sort is fast for the long ordered stretches that a query gives.
     items.sort();
-    let segments = cut(&items, 2 * RUN).into_iter().rev();
+    let segments = cut(&items, 2 * ITEMS_PER_RUN).into_iter().rev();
     segments
         .map(|(start, items)| Segment {
             start: start.max(from),

@@ -90,7 +90,10 @@ async fn relay_11_a_large_set_keeps_the_events_of_few_runs() {
         assert_eq!(reconcile(&mut relay, &*store, &ours).await, [ids([]), lacked]);
         // The newest, the oldest, and two that were read again.
         assert_eq!(
-            (relay.count(), relay.memory() / (RUN * size_of::<Item>())),
+            (
+                relay.count(),
+                relay.memory() / (ITEMS_PER_RUN * size_of::<Item>())
+            ),
             (9_000, 4)
         );
     }
