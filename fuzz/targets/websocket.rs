@@ -4,10 +4,16 @@
 
 #[path = "../../crates/relay/src/net/transport/websocket/deflate.rs"]
 mod deflate;
+#[path = "../../crates/relay/src/net/transport/websocket/deflaters.rs"]
+mod deflaters;
 #[path = "../../crates/relay/src/net/transport/websocket/frame.rs"]
 mod frame;
+#[path = "../../crates/relay/src/net/transport/websocket/inflaters.rs"]
+mod inflaters;
 #[path = "../../crates/relay/src/net/transport/websocket/message.rs"]
 mod message;
+#[path = "../../crates/relay/src/net/transport/websocket/shared_bodies.rs"]
+mod shared_bodies;
 #[path = "../../crates/relay/src/net/transport/incoming.rs"]
 pub(crate) mod transport;
 #[path = "../../crates/relay/src/net/transport/websocket/violation.rs"]

@@ -4,9 +4,12 @@
 //! buffers to the connection's account. It also counts its work, in bytes, against a [`YieldBudget`].
 
 mod deflate;
+mod deflaters;
 mod frame;
 pub(crate) mod handshake;
+mod inflaters;
 mod message;
+mod shared_bodies;
 mod stall_timer;
 mod violation;
 
@@ -252,18 +255,19 @@ impl WebSocketSink {
         });
 
         // Only a message that was deflated for this client alone costs its full length. Any other is just copied.
-        self.budget.spend(if sent == Sent::Own {
-            len
-        } else {
-            len / COPY_DISCOUNT
+        self.budget.spend(match sent {
+            Sent::Own => len,
+            Sent::Shared | Sent::Nothing => len / COPY_DISCOUNT,
         });
-        if sent != Sent::Nothing {
-            return;
+        if sent == Sent::Nothing {
+            self.append_uncompressed(frame);
         }
+    }
 
-        write_header(out, Opcode::Text, false, len);
+    fn append_uncompressed(&mut self, frame: &Frame) {
+        write_header(&mut self.out, Opcode::Text, false, frame.len());
         for part in frame.parts() {
-            out.extend_from_slice(part);
+            self.out.extend_from_slice(part);
         }
     }
 
@@ -279,7 +283,7 @@ impl WebSocketSink {
                     self.flushed += written;
 
                     // The kernel buffers little, so bytes that the socket takes count as read by the peer.
-                    timer.read(written, Instant::now());
+                    timer.note_read(written, Instant::now());
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.wait_until_writable(&timer).await?;

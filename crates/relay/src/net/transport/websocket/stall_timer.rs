@@ -32,7 +32,7 @@ impl StallTimer {
     }
 
     /// Notes that the peer has read some bytes.
-    pub(super) fn read(&mut self, bytes: usize, now: Instant) {
+    pub(super) fn note_read(&mut self, bytes: usize, now: Instant) {
         self.read += bytes;
         if self.read >= READ_MIN {
             self.since = now;
@@ -58,11 +58,11 @@ mod tests {
         let mut timer = StallTimer::new(stall_timeout);
         let (began, deadline) = (timer.since, timer.deadline());
         for second in 1..30 {
-            timer.read(1, began + Duration::from_secs(second));
+            timer.note_read(1, began + Duration::from_secs(second));
         }
         assert_eq!(timer.deadline(), deadline);
         let later = began + Duration::from_secs(29);
-        timer.read(READ_MIN - 29, later);
+        timer.note_read(READ_MIN - 29, later);
         assert_eq!(timer.deadline(), later + stall_timeout);
     }
 }

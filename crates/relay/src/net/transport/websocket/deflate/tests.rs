@@ -8,8 +8,8 @@ use esker_nostr::Keys;
 use esker_testing::{random::Random, thorough::scaled};
 use flate2::{Decompress, FlushDecompress};
 
-use super::{Agreement, ClientCompressor, DeflatePool, IDLE_MAX, SHARED_BYTES, Sent, TAIL};
-use crate::net::transport::websocket::Violation;
+use super::{Agreement, ClientCompressor, DeflatePool, IDLE_MAX, Sent, TAIL};
+use crate::net::transport::websocket::{Violation, shared_bodies::SHARED_BYTES};
 
 fn deflate(pool: &DeflatePool, parts: &[&[u8]]) -> Vec<u8> {
     pool.deflate(&parts.concat(), <[u8]>::to_vec)
@@ -41,10 +41,11 @@ fn relay_12_the_body_of_a_live_event_is_deflated_once() {
             format!("{head}{event}]").into_bytes()
         );
     }
-    assert!(Arc::ptr_eq(&pool.shared(&body), &pool.shared(&body)));
+    let entry = |body: &Bytes| pool.shared.lock().entry(body);
+    assert!(Arc::ptr_eq(&entry(&body), &entry(&body)));
     assert_eq!(pool.shared.lock().bodies.len(), 1);
     for _ in 0..200 {
-        pool.shared(&Bytes::from(vec![b'x'; 100_000]));
+        entry(&Bytes::from(vec![b'x'; 100_000]));
     }
     assert_eq!(pool.shared.lock().bodies.len(), SHARED_BYTES / 100_000);
 }
@@ -91,7 +92,7 @@ fn relay_12_garbage_is_refused_and_its_state_not_kept() {
     ] {
         assert!(pool.inflate(garbage, 1 << 16).is_err(), "{garbage:x?}");
     }
-    assert_eq!(pool.inflaters.lock().len(), 0);
+    assert_eq!(pool.inflaters.idle.lock().len(), 0);
 }
 
 #[test]
