@@ -191,6 +191,30 @@ fn intake_bytes(incoming: &IncomingEvent) -> usize {
     incoming.raw().len().max(INTAKE_BYTES_MIN)
 }
 
+impl IntakeQueue {
+    /// True while a thread can neither take a chunk nor end.
+    fn must_wait(&self) -> bool {
+        if self.events.is_empty() {
+            !self.closed
+        } else {
+            self.in_flight >= IN_FLIGHT_MAX
+        }
+    }
+
+    /// Takes the events of one chunk. A short queue is divided among the threads, so that they verify it in parallel.
+    fn pop_chunk(&mut self, threads: usize) -> Vec<IncomingEvent> {
+        let most = self.events.len().div_ceil(threads).min(CHUNK_EVENTS_MAX);
+        let mut events = Vec::with_capacity(most);
+        let mut bytes = 0;
+        while events.len() < most && bytes < CHUNK_BYTES {
+            let Some(incoming) = self.events.pop() else { break };
+            bytes += incoming.raw().len();
+            events.push(incoming);
+        }
+        events
+    }
+}
+
 impl IngestState {
     /// Queues an event for the threads. A closed queue drops the event, which answers it with an error.
     fn enqueue(&self, incoming: IncomingEvent) {
@@ -218,23 +242,8 @@ impl IngestState {
     /// Waits for the next chunk. Returns `None` when the queue is closed and empty.
     fn next_chunk(self: &Arc<Self>) -> Option<Chunk> {
         let mut queue = self.queue.lock();
-        self.ready.wait_while(&mut queue, |queue| {
-            if queue.events.is_empty() {
-                !queue.closed
-            } else {
-                queue.in_flight >= IN_FLIGHT_MAX
-            }
-        });
-
-        // A short queue is divided among the threads, so that they verify it in parallel.
-        let most = queue.events.len().div_ceil(self.threads).min(CHUNK_EVENTS_MAX);
-        let mut events = Vec::with_capacity(most);
-        let mut bytes = 0;
-        while events.len() < most && bytes < CHUNK_BYTES {
-            let Some(incoming) = queue.events.pop() else { break };
-            bytes += incoming.raw().len();
-            events.push(incoming);
-        }
+        self.ready.wait_while(&mut queue, |queue| queue.must_wait());
+        let events = queue.pop_chunk(self.threads);
         if events.is_empty() {
             return None;
         }
@@ -266,8 +275,17 @@ impl IngestState {
         } = chunk;
         let checked = self.check(events);
 
-        self.runtime.block_on(self.chunk_order.reach(ticket.number));
+        ticket.wait_for_earlier_chunks();
         self.pass_on(checked, in_flight);
+        drop(ticket);
+    }
+}
+
+impl ChunkTicket {
+    /// Blocks the thread until the tickets of all earlier chunks are dropped.
+    fn wait_for_earlier_chunks(&self) {
+        let shared = &self.shared;
+        shared.runtime.block_on(shared.chunk_order.reach(self.number));
     }
 }
 

@@ -34,7 +34,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore};
 
 use self::{
-    eose::{AuthWait, PrivatePart},
+    eose::{AuthWait, TwoPartAnswer},
     queries::PendingRead,
 };
 use super::{Relay, fair_queue::Share, ingest::Publisher, reply};
@@ -63,7 +63,7 @@ pub(crate) struct Session {
     publisher: Arc<Publisher>,
     state: Mutex<SessionState>,
     /// A permit for each byte of filters that the dispatcher has yet to take.
-    registering: Arc<Semaphore>,
+    registration_permits: Arc<Semaphore>,
     /// The connection's share of the store's readers.
     query_share: Share,
     /// Wakes `answer_queries` when `SessionState::reads` has grown.
@@ -74,14 +74,15 @@ pub(crate) struct Session {
 
 #[derive(Default)]
 struct SessionState {
+    /// The subscriptions by their ids.
     open: HashMap<Box<str>, OpenSubscription>,
     reconciliations: HashMap<Box<str>, reconciliation::OpenReconciliation>,
-    /// The number of reconciliations so far.
+    /// Numbers the reconciliations, because a client may reuse an id.
     reconciliations_begun: u64,
     /// The requests that wait for their next page from the store. They take turns.
     reads: VecDeque<PendingRead>,
     /// The keys with which requests were admitted. If one of them is banned, the client's requests end.
-    readers: SortedList<PublicKey>,
+    admitted_keys: SortedList<PublicKey>,
     /// How often the client has lost rights since it connected. A request notes this count when it is admitted, and is
     /// refused if the count has changed while it waited.
     revocations: u32,
@@ -100,11 +101,11 @@ struct OpenSubscription {
     memory: Charge,
     registration: Registration,
     /// True if a `CHANGES` has opened it, and false for a `REQ`.
-    is_to_changes: bool,
+    follows_changes: bool,
     /// True if it only waits for the messages of a remote signer or a wallet, which needs no right to read (RELAY-175).
     is_for_signer: bool,
     /// Set if it was opened without a key, and an `AUTH` adds its private events (RELAY-216).
-    private_part: Option<PrivatePart>,
+    two_part_answer: Option<TwoPartAnswer>,
 }
 
 impl Session {
@@ -121,7 +122,7 @@ impl Session {
             outbound,
             publisher: Arc::new(publisher),
             state: Mutex::default(),
-            registering: Arc::new(Semaphore::new(REGISTERING_MAX as usize)),
+            registration_permits: Arc::new(Semaphore::new(REGISTERING_MAX as usize)),
             query_share: Share::default(),
             read_queued: Notify::new(),
             subscription_ended: Notify::new(),
@@ -229,21 +230,12 @@ impl Session {
         let admitted = self.admit_req(&mut filters).await?;
 
         // Admission may have waited for a read policy, so the limits come from a new snapshot.
-        let node = &self.relay.node;
-        let settings = node.snapshot();
+        let settings = self.relay.node.snapshot();
         let group = self.group(&settings);
 
-        // A filter may ask for an invite to the relay. That is not a stored event: it is created on request, and sent
-        // before the query's results.
-        let membership = &node.extensions.membership;
-        let asks_for_invite = membership.asks_for_invite(&settings, &filters);
-        if asks_for_invite && let Some(invite) = membership.invite_event(node, &self.keys(), &filters).await?
-        {
-            self.outbound.push(Frame::Event {
-                head: Frame::head(id),
-                body: invite.json().clone(),
-                live: false,
-            });
+        let membership = &self.relay.node.extensions.membership;
+        if membership.asks_for_invite(&settings, &filters) {
+            self.send_invite(id, &filters).await?;
         }
 
         self.set_limits(&settings, group, &mut filters);
@@ -259,6 +251,21 @@ impl Session {
         };
         self.subscribe(subscription, admitted, group, &filters, bytes, read)
             .await
+    }
+
+    /// Sends an invite to the relay, if the client may have one. That is not a stored event: it is created on request,
+    /// and sent before the query's results.
+    async fn send_invite(&self, id: &str, filters: &[Filter]) -> Result<(), PrefixedReason> {
+        let node = &self.relay.node;
+        let membership = &node.extensions.membership;
+        if let Some(invite) = membership.invite_event(node, &self.keys(), filters).await? {
+            self.outbound.push(Frame::Event {
+                head: Frame::head(id),
+                body: invite.json().clone(),
+                live: false,
+            });
+        }
+        Ok(())
     }
 
     /// Gives each filter of a `REQ` the `limit` that the relay will use.
@@ -321,6 +328,7 @@ impl Drop for Session {
 }
 
 impl SessionState {
+    /// Removes the pending read of a subscription that has ended.
     fn drop_query(&mut self, ended: &Arc<Subscription>) {
         self.reads.retain(|read| {
             let subscription = match read {

@@ -98,11 +98,11 @@ impl Session {
             settings.may_read(&self.client.keys(), filters)?
         };
 
-        // Add the keys of this request to `readers`, so that `review` notices when one of them is banned.
+        // Add the keys of this request to `admitted_keys`, so that `review` notices when one of them is banned.
         let admitted = {
             let mut state = self.lock();
-            state.readers = state
-                .readers
+            state.admitted_keys = state
+                .admitted_keys
                 .iter()
                 .chain(access.keys().iter())
                 .copied()
@@ -185,7 +185,7 @@ impl Session {
         let allowed = settings.may_read(&self.client.keys(), &[]);
         let mut state = self.lock();
         let reason = match allowed {
-            Ok(access) if state.readers.iter().all(|key| has(access.keys(), key)) => return,
+            Ok(access) if state.admitted_keys.iter().all(|key| has(access.keys(), key)) => return,
             Ok(_) => PrefixedReason::restricted(BANNED),
             Err(reason) => reason,
         };
@@ -193,10 +193,10 @@ impl Session {
 
         // Subscriptions for signers need no right to read, so they outlast its loss, but not a ban.
         let spares_signers =
-            settings.serves_signers() && !state.readers.iter().any(|key| settings.is_banned(key));
+            settings.serves_signers() && !state.admitted_keys.iter().any(|key| settings.is_banned(key));
         if !spares_signers {
             state.signer_revocations += 1;
-            take(&mut state.readers);
+            take(&mut state.admitted_keys);
         }
 
         let open: Vec<_> = state
@@ -211,7 +211,7 @@ impl Session {
 
         for (id, open) in open {
             self.cancel_removed(&open);
-            if open.is_to_changes {
+            if open.follows_changes {
                 self.refuse_changes(&id, &reason);
             } else {
                 self.refuse(&id, &reason);

@@ -23,33 +23,49 @@ use tokio::time::Instant;
 use super::{Session, SessionState, admission::Admitted, filters, queries::PendingRead};
 use crate::settings::{has, may_gain_by_auth};
 
-/// The progress of a subscription that is answered in two parts. The client's `AUTH` advances `stage`, and the query
-/// advances `public`, in either order. The successor starts when the first is `Admitted` and the second is past `Reading`.
-pub(super) struct PrivatePart {
-    stage: PrivateStage,
-    public: PublicPart,
+/// The progress of a subscription that is answered in two parts. The end of the public events moves it down, and the
+/// client's `AUTH` and then the admission of its filters move it to the right.
+///
+/// ```text
+/// ReadingPublic ──▶ AdmittingEarly ──▶ AdmittedEarly
+///       │                 │                  │
+///       ▼                 ▼                  ▼
+/// AwaitingAuth  ──▶   Admitting    ──▶ ReadingPrivate
+/// ```
+pub(super) enum TwoPartAnswer {
+    /// The public events are being read, and the client has no key. These are the subscription's filters.
+    ReadingPublic(Filters),
+    /// The public events are being read, and the read policies are checking the filters with the client's key.
+    AdmittingEarly,
+    /// The public events are being read, and these filters for the successor have passed.
+    AdmittedEarly(Filters),
+    /// The public events were sent, and the client has no key.
+    AwaitingAuth { filters: Filters, eose: PublicEose },
+    /// The public events were sent, and the read policies are checking the filters.
+    Admitting(PublicEose),
+    /// The successor reads the private events. `needs_key` is true if yet another key would reveal more.
+    ReadingPrivate { needs_key: bool, eose: PublicEose },
 }
 
-/// The progress of the private part. The stages follow each other in this order.
-enum PrivateStage {
-    /// The client has not authenticated. These are the subscription's filters.
-    Anonymous(Filters),
-    /// The read policies are checking the filters with the client's key.
-    Admitting,
-    /// The filters have passed, and wait for the end of the public events.
-    Admitted(Filters),
-    /// A successor reads the private events. `needs_key` is true if yet another key would reveal more.
-    Reading { needs_key: bool },
-}
-
-/// The progress of the subscription's public events.
+/// What has become of the `EOSE` after the public events.
 #[derive(Clone, Copy)]
-enum PublicPart {
-    /// Its stored events are being read.
-    Reading,
-    /// The stored events were sent, but their `EOSE` was not. This is the completeness that it will report.
-    EoseWithheld(Option<Completeness>),
-    EoseSent,
+pub(super) enum PublicEose {
+    /// This is the completeness that it will report.
+    Withheld(Option<Completeness>),
+    Sent,
+}
+
+impl TwoPartAnswer {
+    /// Notes the client's first `AUTH`, and returns the filters to admit again. A later `AUTH` changes nothing.
+    fn begin_admission(&mut self) -> Option<Filters> {
+        let (filters, next) = match &*self {
+            Self::ReadingPublic(filters) => (Arc::clone(filters), Self::AdmittingEarly),
+            Self::AwaitingAuth { filters, eose } => (Arc::clone(filters), Self::Admitting(*eose)),
+            _ => return None,
+        };
+        *self = next;
+        Some(filters)
+    }
 }
 
 /// The wait for a client's `AUTH`. A connection has only one, so an anonymous client is delayed only once.
@@ -83,73 +99,66 @@ impl Hint {
 }
 
 impl Session {
-    /// Returns the private part of a new request, if an `AUTH` would add one.
-    pub(super) fn private_part(&self, admitted: Admitted, filters: &Filters) -> Option<PrivatePart> {
+    /// Returns the first state of a new request if it is answered in two parts, because an `AUTH` would add events.
+    pub(super) fn two_part_answer(&self, admitted: Admitted, filters: &Filters) -> Option<TwoPartAnswer> {
         let may_gain = filters.iter().any(may_gain_by_auth)
             && !admitted.is_for_signer
             && !self.client.has_key()
             && self.relay.node.settings().rules.auth_wait_ms > 0;
-        may_gain.then(|| PrivatePart {
-            stage: PrivateStage::Anonymous(Arc::clone(filters)),
-            public: PublicPart::Reading,
-        })
+        may_gain.then(|| TwoPartAnswer::ReadingPublic(Arc::clone(filters)))
     }
 
-    /// Handles the end of a query for stored events: sends the `EOSE`, withholds it, or starts the private part.
+    /// Handles the end of a query for stored events: sends the `EOSE`, withholds it, or starts the successor.
     pub(super) fn end_stored(&self, subscription: &Arc<Subscription>, query: &Selection) {
         let completeness = query.completeness();
         let mut state = self.lock();
         let SessionState { open, auth_wait, .. } = &mut *state;
         // Compare the pointers, because the client may have reused the id for another subscription meanwhile.
-        let part = open
+        let answer = open
             .get_mut(subscription.id())
             .filter(|open| Arc::ptr_eq(&open.subscription, subscription))
-            .and_then(|open| open.private_part.as_mut());
-        let Some(part) = part else {
+            .and_then(|open| open.two_part_answer.as_mut());
+        let Some(answer) = answer else {
             drop(state);
-            let needs_key = self.needs_key(query.filters());
-            return self.challenge_and_send_eose(
-                subscription,
-                Hint {
-                    needs_key,
-                    completeness,
-                },
-            );
+            let hint = Hint {
+                needs_key: self.needs_key(query.filters()),
+                completeness,
+            };
+            return self.challenge_and_send_eose(subscription, hint);
         };
 
-        match (&part.stage, part.public) {
-            // The public events have ended, and the client has no key yet.
-            (PrivateStage::Anonymous(_), _) => {
+        let withheld = PublicEose::Withheld(completeness);
+        match &*answer {
+            TwoPartAnswer::ReadingPublic(filters) => {
+                let filters = Arc::clone(filters);
                 self.client.send_challenge(&self.outbound);
-                if self.begin_auth_wait(auth_wait) {
-                    part.public = PublicPart::EoseWithheld(completeness);
+                let eose = if self.begin_auth_wait(auth_wait) {
+                    withheld
                 } else {
-                    part.public = PublicPart::EoseSent;
                     self.send_eose(subscription, Hint::before_auth(completeness));
-                }
+                    PublicEose::Sent
+                };
+                *answer = TwoPartAnswer::AwaitingAuth { filters, eose };
             }
-
-            // The public events have ended after an `AUTH`, so the private ones come before the `EOSE`.
-            (PrivateStage::Admitting | PrivateStage::Admitted(_), _) => {
-                part.public = PublicPart::EoseWithheld(completeness);
-                self.start_successor_if_ready(&mut state, subscription.id());
+            TwoPartAnswer::AdmittingEarly => *answer = TwoPartAnswer::Admitting(withheld),
+            TwoPartAnswer::AdmittedEarly(filters) => {
+                let filters = Arc::clone(filters);
+                self.start_successor(&mut state, subscription.id(), &filters, withheld);
             }
-
-            // The private events have ended, and one `EOSE` closes both parts.
-            (&PrivateStage::Reading { needs_key }, PublicPart::EoseWithheld(public)) => {
-                // The two parts stop at different times, so no single `until` continues both.
-                let is_finished = [public, completeness] == [Some(Completeness::Finish); 2];
-                let completeness = is_finished.then_some(Completeness::Finish);
-                self.challenge_and_send_eose(
-                    subscription,
-                    Hint {
+            &TwoPartAnswer::ReadingPrivate { needs_key, eose } => match eose {
+                PublicEose::Withheld(public) => {
+                    // One `EOSE` closes both parts. They stop at different times, so no single `until` continues both.
+                    let is_finished = [public, completeness] == [Some(Completeness::Finish); 2];
+                    let hint = Hint {
                         needs_key,
-                        completeness,
-                    },
-                );
-            }
-            // The private events have ended, but the `EOSE` went out before the client authenticated.
-            (PrivateStage::Reading { .. }, _) => subscription.stored_done_without_eose(),
+                        completeness: is_finished.then_some(Completeness::Finish),
+                    };
+                    self.challenge_and_send_eose(subscription, hint);
+                }
+                PublicEose::Sent => subscription.stored_done_without_eose(),
+            },
+            // No query runs between the two parts.
+            TwoPartAnswer::AwaitingAuth { .. } | TwoPartAnswer::Admitting(_) => {}
         }
     }
 
@@ -172,20 +181,13 @@ impl Session {
     }
 
     /// Sends `EOSE`, with its hint if the settings enable hints. Live events follow it.
-    fn send_eose(
-        &self,
-        subscription: &Subscription,
-        Hint {
-            needs_key,
-            completeness,
-        }: Hint,
-    ) {
+    fn send_eose(&self, subscription: &Subscription, hint: Hint) {
         if !self.relay.node.settings().rules.eose_hints {
             subscription.stored_done(None);
-        } else if needs_key {
-            subscription.stored_done_before_auth(completeness);
+        } else if hint.needs_key {
+            subscription.stored_done_before_auth(hint.completeness);
         } else {
-            subscription.stored_done(completeness);
+            subscription.stored_done(hint.completeness);
         }
     }
 
@@ -210,11 +212,10 @@ impl Session {
 
         state.auth_wait = AuthWait::Over;
         for open in state.open.values_mut() {
-            if let Some(part) = &mut open.private_part
-                && let (PrivateStage::Anonymous(_), PublicPart::EoseWithheld(completeness)) =
-                    (&part.stage, part.public)
+            if let Some(TwoPartAnswer::AwaitingAuth { eose, .. }) = &mut open.two_part_answer
+                && let PublicEose::Withheld(completeness) = *eose
             {
-                part.public = PublicPart::EoseSent;
+                *eose = PublicEose::Sent;
                 self.send_eose(&open.subscription, Hint::before_auth(completeness));
             }
         }
@@ -224,15 +225,14 @@ impl Session {
     /// Starts the private part of each subscription after an `AUTH`. A subscription whose filters are refused with the
     /// key is closed.
     pub(super) async fn add_private_parts(&self) {
-        // Mark all subscriptions as `Admitting` first. Otherwise the wait could run out and send the `EOSE` of one,
+        // Begin the admission of all subscriptions first. Otherwise the wait could run out and send the `EOSE` of one,
         // while a read policy checks another.
         let mut anonymous = Vec::new();
         for open in self.lock().open.values_mut() {
-            if let Some(part) = &mut open.private_part
-                && let PrivateStage::Anonymous(filters) = &part.stage
+            if let Some(answer) = &mut open.two_part_answer
+                && let Some(filters) = answer.begin_admission()
             {
-                anonymous.push((Arc::clone(&open.subscription), Arc::clone(filters)));
-                part.stage = PrivateStage::Admitting;
+                anonymous.push((Arc::clone(&open.subscription), filters));
             }
         }
 
@@ -251,40 +251,35 @@ impl Session {
             }
             let settings = self.relay.node.snapshot();
             self.set_limits(&settings, self.group(&settings), &mut filters);
-
-            // If the client has lost a right meanwhile, the subscription is gone.
-            let mut state = self.lock();
-            let open = state.open.get_mut(subscription.id());
-            if let Some(part) = open.and_then(|open| open.private_part.as_mut()) {
-                part.stage = PrivateStage::Admitted(filters.into());
-                self.start_successor_if_ready(&mut state, subscription.id());
-            }
+            self.end_admission(subscription.id(), filters.into());
         }
     }
 
-    /// Hands a subscription to its successor, once its filters are admitted and its public events are sent.
-    fn start_successor_if_ready(&self, state: &mut SessionState, id: &str) {
-        let part = state.open.get_mut(id).and_then(|open| open.private_part.as_mut());
-        let Some(part) = part.filter(|part| !matches!(part.public, PublicPart::Reading)) else {
-            return;
-        };
-        let PrivateStage::Admitted(filters) = &part.stage else {
-            return;
-        };
-        let filters = Arc::clone(filters);
-        let part = PrivatePart {
-            stage: PrivateStage::Reading {
-                needs_key: self.needs_key(&filters),
-            },
-            public: part.public,
-        };
+    /// Starts the successor with the admitted filters, or keeps them until the public events are sent.
+    fn end_admission(&self, id: &str, filters: Filters) {
+        let mut state = self.lock();
+        let answer = state
+            .open
+            .get_mut(id)
+            .and_then(|open| open.two_part_answer.as_mut());
+        // If the client has lost a right meanwhile, the subscription is gone.
+        let Some(answer) = answer else { return };
+        if let TwoPartAnswer::Admitting(eose) = *answer {
+            self.start_successor(&mut state, id, &filters, eose);
+        } else {
+            *answer = TwoPartAnswer::AdmittedEarly(filters);
+        }
+    }
+
+    /// Replaces a subscription with its successor, and queues the query for the private events.
+    fn start_successor(&self, state: &mut SessionState, id: &str, filters: &Filters, eose: PublicEose) {
+        let needs_key = self.needs_key(filters);
 
         // No permit limits this registration, because a subscription gets at most one successor in this way.
         let successor = Subscription::new(id, Arc::clone(&self.outbound));
         let predecessor = state.open.remove(id);
-        let (mut open, ready) =
-            self.register(successor, &filters, filters::bytes(&filters), predecessor, None);
-        open.private_part = Some(part);
+        let (mut open, ready) = self.register(successor, filters, filters::bytes(filters), predecessor, None);
+        open.two_part_answer = Some(TwoPartAnswer::ReadingPrivate { needs_key, eose });
 
         // The successor gets the live events of the whole filters, but its query reads only the private kinds.
         let private = filters.iter().map(only_private_kinds).collect();

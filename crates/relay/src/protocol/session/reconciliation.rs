@@ -19,7 +19,7 @@ use esker_nostr::{
     negentropy::{MESSAGE_MIN, Role},
 };
 
-use super::{Session, filters, queries::PendingRead};
+use super::{Session, SessionState, filters, queries::PendingRead};
 use crate::reason::PrefixedReason;
 use matches::Matches;
 
@@ -114,6 +114,14 @@ impl From<Error> for ReconciliationError {
     }
 }
 
+impl SessionState {
+    /// Returns the entry of a reconciliation, or `None` if the client has closed or replaced it.
+    fn entry_of(&mut self, reconciliation: &Reconciliation) -> Option<&mut OpenReconciliation> {
+        let open = self.reconciliations.get_mut(&reconciliation.id);
+        open.filter(|open| open.number == reconciliation.number)
+    }
+}
+
 impl Session {
     /// Begins a reconciliation. It replaces an open one with the same id.
     pub(super) async fn neg_open(&self, id: &str, filter: Filter, message: &str) {
@@ -135,43 +143,46 @@ impl Session {
         let filter_bytes = filters::bytes(&filters);
         let events = CoveredEvents::of(filters, self.page_limits());
 
-        let mut reconciliation = Box::new(Reconciliation {
+        let reconciliation = Box::new(Reconciliation {
             id: id.into(),
-            // The number is assigned below, under the lock.
+            // `register_reconciliation` assigns the number, under the session's lock.
             number: 0,
             events,
             filter_bytes,
             memory: self.charge(filter_bytes + message.len()),
             message,
         });
+        self.register_reconciliation(id, reconciliation);
+    }
 
-        {
-            let mut state = self.lock();
-            let max = self.relay.limits.reconciliations;
-            if state.has_ended {
-                return;
-            }
-            if state.reconciliations.len() >= max {
-                drop(state);
-                let reason = match max {
-                    0 => PrefixedReason::blocked("this relay does not reconcile (NIP-77)"),
-                    _ => PrefixedReason::rate_limited(format!(
-                        "too many reconciliations: {max} are already open"
-                    )),
-                };
-                return self.refuse_reconciliation(id, &reason);
-            }
-
-            state.reconciliations_begun += 1;
-            reconciliation.number = state.reconciliations_begun;
-            let open = OpenReconciliation {
-                number: reconciliation.number,
-                event_count: 0,
-                parked: None,
-            };
-            state.reconciliations.insert(id.into(), open);
-            state.reads.push_back(PendingRead::Reconciliation(reconciliation));
+    /// Numbers a new reconciliation and queues its first message, or refuses it if the connection has too many.
+    fn register_reconciliation(&self, id: &str, mut reconciliation: Box<Reconciliation>) {
+        let mut state = self.lock();
+        let max = self.relay.limits.reconciliations;
+        if state.has_ended {
+            return;
         }
+        if state.reconciliations.len() >= max {
+            drop(state);
+            let reason = match max {
+                0 => PrefixedReason::blocked("this relay does not reconcile (NIP-77)"),
+                _ => {
+                    PrefixedReason::rate_limited(format!("too many reconciliations: {max} are already open"))
+                }
+            };
+            return self.refuse_reconciliation(id, &reason);
+        }
+
+        state.reconciliations_begun += 1;
+        reconciliation.number = state.reconciliations_begun;
+        let open = OpenReconciliation {
+            number: reconciliation.number,
+            event_count: 0,
+            parked: None,
+        };
+        state.reconciliations.insert(id.into(), open);
+        state.reads.push_back(PendingRead::Reconciliation(reconciliation));
+        drop(state);
 
         self.relay.node.counters.reconciliations.increment();
         self.read_queued.notify_one();
@@ -179,21 +190,21 @@ impl Session {
 
     /// Queues the client's next message. If the reconciliation is not waiting for one, it ends with an error.
     pub(super) fn neg_msg(&self, id: &str, message: &str) {
-        let reason = {
-            let mut state = self.lock();
-
-            match state.reconciliations.get_mut(id).map(|open| open.parked.take()) {
-                None => PrefixedReason::parse("closed: there is no such reconciliation"),
-                Some(None) => PrefixedReason::invalid("wait for the relay to answer the previous message"),
-                Some(Some(mut reconciliation)) => {
+        let mut state = self.lock();
+        let reason = match state.reconciliations.get_mut(id) {
+            None => PrefixedReason::parse("closed: there is no such reconciliation"),
+            Some(open) => match open.parked.take() {
+                None => PrefixedReason::invalid("wait for the relay to answer the previous message"),
+                Some(mut reconciliation) => {
                     reconciliation.message = decode(message);
                     reconciliation.update_charge();
                     state.reads.push_back(PendingRead::Reconciliation(reconciliation));
                     drop(state);
                     return self.read_queued.notify_one();
                 }
-            }
+            },
         };
+        drop(state);
 
         self.neg_close(id);
         self.refuse_reconciliation(id, &reason);
@@ -230,7 +241,7 @@ impl Session {
         }
     }
 
-    /// Does one step of work, and returns the answer, or `None` if that needs further steps.
+    /// Makes one call to the store, and returns the answer. `None` means that more events must be read first.
     async fn next_answer(
         &self,
         reconciliation: &mut Reconciliation,
@@ -293,9 +304,10 @@ impl Session {
         events: usize,
     ) -> Result<(), ReconciliationError> {
         let mut state = self.lock();
-        let open = state.reconciliations.get_mut(&reconciliation.id);
-        let open = open.filter(|open| open.number == reconciliation.number);
-        open.ok_or(ReconciliationError::Closed)?.event_count = events;
+        let open = state
+            .entry_of(reconciliation)
+            .ok_or(ReconciliationError::Closed)?;
+        open.event_count = events;
 
         let total: usize = state.reconciliations.values().map(|open| open.event_count).sum();
         let max = self.relay.limits.reconciliation_events;
@@ -309,13 +321,11 @@ impl Session {
     /// replaced it meanwhile.
     fn park(&self, reconciliation: Box<Reconciliation>) -> bool {
         let mut state = self.lock();
-        match state.reconciliations.get_mut(&reconciliation.id) {
-            Some(open) if open.number == reconciliation.number => {
-                open.parked = Some(reconciliation);
-                true
-            }
-            _ => false,
-        }
+        let Some(open) = state.entry_of(&reconciliation) else {
+            return false;
+        };
+        open.parked = Some(reconciliation);
+        true
     }
 
     /// Ends a reconciliation with `NEG-ERR`, unless the client has closed or replaced it meanwhile.
@@ -323,11 +333,7 @@ impl Session {
         let id = &reconciliation.id;
         {
             let mut state = self.lock();
-            if state
-                .reconciliations
-                .get(id)
-                .is_none_or(|open| open.number != reconciliation.number)
-            {
+            if state.entry_of(reconciliation).is_none() {
                 return;
             }
             state.reconciliations.remove(id);

@@ -69,10 +69,10 @@ impl Session {
             let (mut open, ready) =
                 self.register(subscription, filters, filter_bytes, replaced, Some(permit));
             let read = read(Arc::clone(&open.subscription), ready);
-            open.is_to_changes = matches!(read, PendingRead::Changes(_));
+            open.follows_changes = matches!(read, PendingRead::Changes(_));
             open.is_for_signer = admitted.is_for_signer;
-            if !open.is_to_changes {
-                open.private_part = self.private_part(admitted, filters);
+            if !open.follows_changes {
+                open.two_part_answer = self.two_part_answer(admitted, filters);
             }
             state.open.insert(id.into(), open);
             state.reads.push_back(read);
@@ -90,7 +90,7 @@ impl Session {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         let weight = bytes.clamp(REGISTERING_MIN, REGISTERING_MAX);
         // This cannot fail, because the semaphore is never closed.
-        Arc::clone(&self.registering)
+        Arc::clone(&self.registration_permits)
             .acquire_many_owned(weight)
             .await
             .ok()
@@ -141,9 +141,9 @@ impl Session {
             subscription,
             memory: self.charge(bytes),
             registration,
-            is_to_changes: false,
+            follows_changes: false,
             is_for_signer: false,
-            private_part: None,
+            two_part_answer: None,
         };
         (open, ready)
     }
