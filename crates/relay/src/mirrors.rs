@@ -174,6 +174,10 @@ struct MirrorHandle {
 }
 
 impl MirrorHandle {
+    fn service_name(&self) -> String {
+        format!("mirror {}", self.url)
+    }
+
     /// Returns the status, or `None` while another node runs the mirror.
     fn status(&self) -> Option<Status> {
         // The service holds one reference, and its task holds another while it runs on this node.

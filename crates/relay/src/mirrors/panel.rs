@@ -26,9 +26,19 @@ use crate::{
 /// Reports on all mirrors, in the order of the configuration.
 pub(crate) struct MirrorPanel(pub(super) Vec<MirrorHandle>);
 
+impl MirrorPanel {
+    /// Removes the status of each mirror's service, and returns them. Two mirrors may have the same name.
+    fn take_own(&self, statuses: &mut Vec<ServiceStatus>) -> Vec<ServiceStatus> {
+        let take = |mirror: &MirrorHandle| {
+            let name = mirror.service_name();
+            let index = statuses.iter().position(|status| status.name == name)?;
+            Some(statuses.remove(index))
+        };
+        self.0.iter().filter_map(take).collect()
+    }
+}
+
 impl Panel for MirrorPanel {
-    /// Renders the mirrors' section of the console. `statuses` lists the relay's background services, beginning with
-    /// one for each mirror. This removes those, and leaves the rest for the next panel.
     fn card(&self, statuses: &mut Vec<ServiceStatus>, _: &Inspection, _: &Controls) -> Markup {
         let mirror = |status: ServiceStatus| {
             html! {
@@ -37,18 +47,18 @@ impl Panel for MirrorPanel {
             }
         };
         let mirrors = list(
-            statuses.drain(..self.0.len()).map(mirror),
+            self.take_own(statuses).into_iter().map(mirror),
             "The configuration has no [[mirror]].",
         );
         html! { section.card { h2 { "Mirrors" } (mirrors) } }
     }
 
-    /// Returns the mirrors' line of the health report. Like `card`, it removes their entries from `statuses`.
     fn health(&self, statuses: &mut Vec<ServiceStatus>, _: &Inspection) -> Option<Finding> {
         // A relay without mirrors has no such line.
         self.0.first()?;
-        let own: Vec<_> = statuses
-            .drain(..self.0.len())
+        let own: Vec<_> = self
+            .take_own(statuses)
+            .into_iter()
             .map(|status| status.health)
             .collect();
         let count = |health| own.iter().filter(|own| **own == health).count();
@@ -188,7 +198,7 @@ mod tests {
             running: Arc::downgrade(&service),
         });
         let statuses = reasons.map(|reason| ServiceStatus {
-            name: String::new(),
+            name: handles[0].service_name(),
             health: crate::mirrors::service::health(&declining(reason)),
             text: String::new(),
         });

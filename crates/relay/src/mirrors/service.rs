@@ -33,9 +33,7 @@ pub(super) fn create(node: &Arc<Node>, task: MirrorTask) -> (Service, MirrorHand
     let mirror = task.mirror.clone();
     let awaits_pass = Arc::clone(&task.awaits_pass);
     let node = Arc::clone(node);
-    let service = Service::on_leader(format!("mirror {}", handle.url), move |node| {
-        task.clone().keep_in_sync(node)
-    });
+    let service = Service::on_leader(handle.service_name(), move |node| task.clone().keep_in_sync(node));
 
     (
         service.restartable().health(move || {

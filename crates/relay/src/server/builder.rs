@@ -1,7 +1,8 @@
 //! Puts a relay together: its options, and the policies, services and routes of the program that embeds it.
 //!
 //! A [`Server`] listens on one socket, and serves one or more relays as virtual hosts. Each relay is a [`Site`], which
-//! adds the HTTP routes and the services to a [`Node`] and its [`Relay`].
+//! has three layers: the [`Node`] with the stores and settings, the [`Relay`] that speaks the Nostr protocol on top of
+//! it, and the HTTP routes and background services around both.
 
 use std::{
     net::{self, SocketAddr},
@@ -252,85 +253,26 @@ impl Builder {
         memory: &Arc<Budget>,
         address: SocketAddr,
     ) -> Result<Arc<Site>, Error> {
-        let Setup {
-            rules,
-            private_kinds,
-            has_read_policies,
-            ..
-        } = self.setup();
-        let config = self.config;
-        if let Some((name, least)) = config.limits.too_small() {
-            return Err(Error::Limit { name, least });
-        }
+        let node = self.new_node(store)?;
+        let leadership = Leadership::new(node.coordination.clone(), Some(address));
 
-        let urls = OwnUrls::new(&rules.info.url, &rules.info.other_urls);
-        check_url(&rules.info.url)?;
-
-        let write_policies = self.write_policies;
-        let read_policies = self.read_policies;
-
-        let fixed = FixedSettings {
-            is_serving: true,
-            limits: config.limits,
-            urls,
-            private_kinds,
-            indexes: self.indexes,
-            has_search: store.has_search(),
-            has_write_policies: !write_policies.is_empty() || !self.handlers.is_empty(),
-            has_read_policies,
-        };
-
-        let in_memory = || {
-            Store::new(MemoryEngine::open(Options {
-                clock: config.clock.clone(),
-            }))
-        };
-        let coordination = config.coordination.unwrap_or_else(in_memory);
-        let leadership = Leadership::new(coordination.clone(), Some(address));
-        let settings = Settings::new(fixed, rules);
-        let node = Node::new(
-            store,
-            coordination,
-            config.clock,
-            settings,
-            features::extensions(&self.hooks),
-        );
-
-        // The features, and the path from an incoming event to the store.
         let room_services = community::services(&node);
         let handlers = Handlers::new(&node, community::handlers(), self.handlers);
         let hook_panel = HookPanel::new(&self.hooks);
         let hook_services = hooks::services(&handlers, self.hooks, &self.connector)?;
-        // Mirrored events reach no handler, so `handlers.policy()` keeps them from bypassing the handlers' rules.
-        let feature_policies = [vec![handlers.policy()], community::policies(&node)].concat();
-        let policies = Arc::new(Policies::new(&node, [write_policies, feature_policies].concat()));
+        let policies = all_write_policies(&handlers, self.write_policies);
         let (mirror_services, mirror_panel) =
             mirrors::services(&node, &policies, self.mirrors, &self.connector);
         let (history_service, history_panel) = mirrors::history_service(&node, &policies, &self.connector);
-        let relay = Relay::start(&handlers, policies, read_policies, Arc::clone(memory))?;
-
+        let relay = Relay::start(&handlers, policies, self.read_policies, Arc::clone(memory))?;
         let activity = Arc::new(Activity::default());
-        let own_services = [
-            services::settings(),
-            services::groups::service(),
-            services::network::service(),
-            history_service,
-            services::membership_expiry::service(),
-            services::moderation::service(),
-            services::retention::service(),
-            services::retention::expiry_service(),
-            services::activity::service(&node, &activity),
-            services::arrivals::service(&node),
-            services::summary::service(&relay),
-        ];
 
-        // The order matters: each of the `panels` below takes its services' statuses from the front of this list. So
-        // the services of mirrors come first, and those of hooks second.
+        // The services are prepared, and the console lists them, in this order.
         let list = mirror_services
             .into_iter()
             .chain(hook_services)
             .chain(self.services)
-            .chain(own_services)
+            .chain(core_services(&relay, &activity, history_service))
             .chain(room_services)
             .chain(state::services())
             .map(Arc::new)
@@ -349,11 +291,72 @@ impl Builder {
             relay,
             services,
             activity,
-            config.proxies,
+            self.config.proxies,
             features,
             deflate,
         ))
     }
+
+    /// Checks the configuration, and creates the relay's node. Without a coordination store, it gets one in memory.
+    fn new_node(&self, store: Arc<dyn EventStore>) -> Result<Arc<Node>, Error> {
+        let Setup {
+            rules,
+            private_kinds,
+            has_read_policies,
+            limits,
+        } = self.setup();
+        if let Some((name, least)) = limits.too_small() {
+            return Err(Error::Limit { name, least });
+        }
+        check_url(&rules.info.url)?;
+
+        let fixed = FixedSettings {
+            is_serving: true,
+            limits,
+            urls: OwnUrls::new(&rules.info.url, &rules.info.other_urls),
+            private_kinds,
+            indexes: self.indexes.clone(),
+            has_search: store.has_search(),
+            has_write_policies: !self.write_policies.is_empty() || !self.handlers.is_empty(),
+            has_read_policies,
+        };
+
+        let clock = &self.config.clock;
+        let in_memory = || Store::new(MemoryEngine::open(Options { clock: clock.clone() }));
+        Ok(Node::new(
+            store,
+            self.config.coordination.clone().unwrap_or_else(in_memory),
+            clock.clone(),
+            Settings::new(fixed, rules),
+            features::extensions(&self.hooks),
+        ))
+    }
+}
+
+/// Returns the built-in policies, followed by the `added` ones and those of the features.
+fn all_write_policies(handlers: &Arc<Handlers>, added: Vec<Arc<dyn Policy>>) -> Arc<Policies> {
+    let node = &handlers.node;
+    // Mirrored events reach no handler, so `handlers.policy()` keeps them from bypassing the handlers' rules.
+    let list = [added, vec![handlers.policy()], community::policies(node)].concat();
+    Arc::new(Policies::new(node, list))
+}
+
+/// Returns the services that every relay runs.
+fn core_services(relay: &Arc<Relay>, activity: &Arc<Activity>, history: Service) -> Vec<Service> {
+    let node = &relay.node;
+    vec![
+        services::settings(),
+        services::groups::service(),
+        services::network::service(),
+        history,
+        services::membership_expiry::service(),
+        services::moderation::service(),
+        services::retention::service(),
+        services::retention::expiry_service(),
+        services::activity::service(node, activity),
+        services::arrivals::service(node),
+        services::summary::service(relay),
+    ]
 }
 
 /// Checks the relay's configured URL, which may be empty.
