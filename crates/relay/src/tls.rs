@@ -1,24 +1,26 @@
 //! TLS without a proxy (RELAY-130 to 135, 189 to 192).
 //!
-//! - `certificate.rs` reads a certificate, and makes the one that answers a challenge.
-//! - `ports.rs` has the handshakes, and the port for plain HTTP.
-//! - `ordering.rs` gets certificates from an authority (ACME). `state.rs` has what the nodes share about that,
-//!   and decides when.
-//! - `rate_limits.rs` counts what the authority limits, and `failure.rs` explains why an order has failed.
+//! An [`Identity`] holds the certificate that a node serves for one relay. The node polls the certificate's source, and
+//! replaces it when a new one appears. There are two sources:
 //!
-//! Only the leader orders. It saves the challenge and the certificate in a [`CertificateEntry`], from which every node
-//! reads them. This file has [`Identity`], which holds a node's current certificate, replaces it when a new one
-//! appears, and reports on its health.
+//! - Files that another program renews (`files.rs`).
+//! - An authority (ACME). Only the leader orders from it (`ordering.rs`). It saves the challenge and the certificate in
+//!   a [`CertificateEntry`] (`state.rs`), from which every node reads them. `rate_limits.rs` counts what the authority
+//!   limits, and `failure.rs` explains why an order has failed.
+//!
+//! `certificate.rs` parses a certificate, and makes the one that answers a challenge. `ports.rs` has the handshakes and
+//! the port for plain HTTP, and `health.rs` the certificate's line of the health report.
 
 mod certificate;
 mod failure;
+mod files;
+mod health;
 mod ordering;
 mod ports;
 mod rate_limits;
 mod state;
 
 use std::{
-    io::ErrorKind,
     path::PathBuf,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -28,16 +30,16 @@ use arc_swap::ArcSwapOption;
 use esker_events_api::Clock;
 use esker_external::Connector;
 use parking_lot::Mutex;
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::time::sleep;
 
 pub use self::ports::Ports;
 pub(crate) use self::state::CertificateState;
 use self::{
     certificate::Certificate,
+    health::Diagnosis,
     state::{CertificateEntry, Challenge},
 };
 use crate::{
-    finding::{Finding, Level},
     node::Node,
     services::{Service, ServiceError},
     text::duration,
@@ -46,13 +48,6 @@ use crate::{
 
 /// The name of the health check, and of the service that reloads the certificate.
 const CHECK: &str = "certificate";
-
-/// The end of the error message for a file that the relay lacks the permission to read.
-const ACCESS_REMEDY: &str =
-    "; let a group read it, and add the relay to that group (under systemd, with `SupplementaryGroups`)";
-
-/// The general remedy if the certificate comes from files.
-const FILES_REMEDY: &str = "put valid, readable files at `tls.certificate_file` and `tls.key_file`; the relay reads them within a minute";
 
 /// The most seconds between two checks for a new certificate.
 const RECHECK_SECS: i64 = 60;
@@ -96,14 +91,6 @@ pub struct Identity {
     node: OnceLock<Arc<Node>>,
 }
 
-/// A failure as the health report shows it.
-#[derive(Clone, PartialEq, Eq)]
-struct Diagnosis {
-    error: String,
-    /// Replaces the general remedy for the certificate's source.
-    remedy: Option<String>,
-}
-
 impl Identity {
     /// Reads the certificate's files, if the source has any. The error says what is wrong with them.
     pub fn new(url: Url, source: CertificateSource) -> Result<Arc<Self>, String> {
@@ -129,15 +116,8 @@ impl Identity {
         let for_first_load = Arc::clone(self);
         let for_updates = Arc::clone(self);
         let for_status = Arc::clone(self);
-        let follow = Service::on_every_node(CHECK, move |node| Arc::clone(&for_updates).follow(node))
-            .prepared(move |node| {
-                let identity = Arc::clone(&for_first_load);
-                async move {
-                    let node = identity.node.get_or_init(|| node);
-                    identity.request_retry(node).await;
-                    identity.update(node).await
-                }
-            })
+        let follow = Service::on_every_node(CHECK, move |node| Arc::clone(&for_updates).poll_source(node))
+            .prepared(move |node| Arc::clone(&for_first_load).attach(node))
             .status(move || for_status.check().found);
 
         let mut services = vec![follow];
@@ -148,6 +128,14 @@ impl Identity {
             }));
         }
         services
+    }
+
+    /// Sets the node, and loads the certificate before the node serves clients. Starting a node also retries a failed
+    /// order.
+    async fn attach(self: Arc<Self>, node: Arc<Node>) -> Result<(), ServiceError> {
+        let node = self.node.get_or_init(|| node);
+        self.request_retry(node).await;
+        self.install_latest(node).await
     }
 
     /// Reads the files again, or retries a failed order as soon as the rate limits allow.
@@ -174,49 +162,6 @@ impl Identity {
             ),
             Err(error) => tracing::warn!(%error, "cannot ask the leader to retry the order of a certificate"),
         }
-    }
-
-    /// Reads the files again. If they are unusable, the present certificate stays.
-    async fn reload_files(self: &Arc<Self>) {
-        let identity = Arc::clone(self);
-        let failure = spawn_blocking(move || identity.install_from_files().err()).await;
-        let failure = failure
-            .unwrap_or_default()
-            .map(|error| Diagnosis { error, remedy: None });
-
-        let before = std::mem::replace(&mut *self.failure.lock(), failure.clone());
-        if let Some(Diagnosis { error, .. }) = failure.filter(|failure| before.as_ref() != Some(failure)) {
-            tracing::error!(
-                error,
-                "cannot use the certificate's files; keeping the current one"
-            );
-        }
-    }
-
-    /// Does nothing if the certificate comes from an authority.
-    fn install_from_files(&self) -> Result<(), String> {
-        let CertificateSource::Files { certificate, key } = &self.source else {
-            return Ok(());
-        };
-        let read = |path: &PathBuf| {
-            std::fs::read(path).map_err(|error| {
-                let remedy = if error.kind() == ErrorKind::PermissionDenied {
-                    ACCESS_REMEDY
-                } else {
-                    ""
-                };
-                format!("cannot read {}: {error}{remedy}", path.display())
-            })
-        };
-
-        let pem = [read(certificate)?, b"\n".to_vec(), read(key)?].concat();
-        self.install(&String::from_utf8_lossy(&pem)).map_err(|why| {
-            format!(
-                "cannot use {} with {}: {why}",
-                certificate.display(),
-                key.display()
-            )
-        })
     }
 
     /// Serves the certificate and the private key in `pem` from now on. It fails if the new certificate has a
@@ -247,42 +192,20 @@ impl Identity {
         clock.unwrap_or_else(Clock::system).now()
     }
 
-    /// Takes the latest certificate from the files, or from the state that the leader has stored.
-    async fn update(self: &Arc<Self>, node: &Node) -> Result<(), ServiceError> {
+    /// Installs the latest certificate from the files or from the leader's entry, and notes any failure to get one.
+    async fn install_latest(self: &Arc<Self>, node: &Node) -> Result<(), ServiceError> {
         let CertificateSource::Authority(authority) = &self.source else {
             self.reload_files().await;
             return Ok(());
         };
         let entry = CertificateEntry::load(node, &self.entry_name(authority)).await?;
         let unusable = entry.pem.as_ref().and_then(|pem| self.install(pem).err());
-        let unusable = unusable.map(|error| Diagnosis { error, remedy: None });
-        *self.failure.lock() = self.diagnose(&entry, authority).or(unusable);
+        *self.failure.lock() = self.diagnose(&entry, authority).or(unusable.map(Diagnosis::new));
         Ok(())
     }
 
-    /// Explains the last failed order, if there is one.
-    fn diagnose(&self, entry: &CertificateEntry, authority: &Authority) -> Option<Diagnosis> {
-        let error = entry.error.as_ref()?;
-        let now = self.now();
-        // The leader retries by itself at `due_at`, which includes a back-off. The operator can skip that back-off, but
-        // only from `allowed_at` on.
-        let next = duration((entry.due_at() - now).max(0));
-        let remedy = entry.cause.remedy(&self.url.host(), authority.has_http_port);
-        let retry = match entry.allowed_at() - now {
-            ..=0 => "a reload or a restart of the relay retries at once".to_owned(),
-            wait => format!(
-                "the authority's limits allow no attempt for {}, even after a reload",
-                duration(wait)
-            ),
-        };
-        Some(Diagnosis {
-            error: format!("{error}; the next attempt is in {next}"),
-            remedy: Some(format!("{remedy}; {retry}")),
-        })
-    }
-
     /// Checks for a new certificate without end, more often as the present one nears its expiry.
-    async fn follow(self: Arc<Self>, node: Arc<Node>) -> Result<(), ServiceError> {
+    async fn poll_source(self: Arc<Self>, node: Arc<Node>) -> Result<(), ServiceError> {
         loop {
             let left = self
                 .current
@@ -292,7 +215,7 @@ impl Identity {
             // time too.
             let pause = (left / 20).clamp(1, RECHECK_SECS);
             sleep(Duration::from_secs(pause.unsigned_abs())).await;
-            self.update(&node).await?;
+            self.install_latest(&node).await?;
         }
     }
 
@@ -312,59 +235,6 @@ impl Identity {
             .ok()?
             .challenge
     }
-
-    /// Returns the certificate's line of the health report, with a remedy if it needs attention, and a metric for its
-    /// expiry.
-    pub fn check(&self) -> Finding {
-        let current = self.current.load_full();
-        let failure = self.failure.lock().clone();
-        let host = self.url.host();
-        let now = self.now();
-
-        let (level, found) = match &current {
-            None if failure.is_none() => (Level::Warning, "the first one is being ordered".to_owned()),
-            None => (Level::Problem, "there is none".to_owned()),
-            Some(current) => match current.fault(&host, now) {
-                Some(fault) => (Level::Problem, fault),
-                None => expiry_level(current.not_before, current.not_after, now, failure.is_some()),
-            },
-        };
-
-        let error = failure.as_ref().map_or_else(String::new, |failure| {
-            format!("; the last attempt to get one failed: {}", failure.error)
-        });
-        let mut finding = level.of(CHECK, found + &error);
-        if finding.needs_attention() {
-            let general = match self.source {
-                CertificateSource::Files { .. } => FILES_REMEDY,
-                CertificateSource::Authority(_) if current.is_none() => "wait for the authority's answer",
-                CertificateSource::Authority(_) => {
-                    "check this machine's clock; the leader renews the certificate by itself"
-                }
-            };
-            let specific = failure.and_then(|failure| failure.remedy);
-            finding = finding.remedy(specific.as_deref().unwrap_or(general));
-        }
-
-        finding.gauge(
-            "esker_certificate_expiry_timestamp_seconds",
-            "The time at which the relay's certificate expires, or 0.",
-            current.map_or(0, |current| current.not_after.unsigned_abs()),
-        )
-    }
-}
-
-/// Returns the health level and the description of a valid certificate. The level is a warning if the last attempt to
-/// renew it `has_failed`, or if the renewal is overdue: less than a sixth of its life and less than two weeks remain.
-fn expiry_level(not_before: i64, not_after: i64, now: i64, has_failed: bool) -> (Level, String) {
-    let left = not_after - now;
-    let is_overdue = left < ((not_after - not_before) / 6).min(14 * 86_400);
-    let level = if is_overdue || has_failed {
-        Level::Warning
-    } else {
-        Level::Ok
-    };
-    (level, format!("it expires in {}", duration(left)))
 }
 
 #[cfg(test)]
@@ -405,10 +275,10 @@ mod tests {
             let identity = Identity::new(Url::parse("wss://relay.test").unwrap(), source.clone()).unwrap();
             let served_expiry = || identity.current.load_full().unwrap().not_after;
             identity
-                .update(identity.node.get_or_init(|| Arc::clone(&node)))
+                .install_latest(identity.node.get_or_init(|| Arc::clone(&node)))
                 .await
                 .unwrap();
-            let for_updates = tokio::spawn(Arc::clone(&identity).follow(Arc::clone(&node)));
+            let for_updates = tokio::spawn(Arc::clone(&identity).poll_source(Arc::clone(&node)));
             // Each renewal comes just after the node has looked for one.
             sleep(Duration::from_millis(100)).await;
             for expiry in [first_expiry + 1, first_expiry + 2] {
@@ -442,21 +312,5 @@ mod tests {
             has_http_port: false,
         }))
         .await;
-    }
-
-    #[test]
-    fn relay_135_a_certificate_needs_attention_when_its_renewal_is_overdue() {
-        let level = |days: i64, left: i64, has_failed| {
-            expiry_level(0, days * 86_400, days * 86_400 - left, has_failed).0
-        };
-        assert_eq!(
-            [86_400, 86_399, 0].map(|left| level(6, left, false)),
-            [Level::Ok, Level::Warning, Level::Warning]
-        );
-        assert_eq!(
-            [0, 1].map(|less| level(365, 14 * 86_400 - less, false)),
-            [Level::Ok, Level::Warning]
-        );
-        assert_eq!(level(90, 80 * 86_400, true), Level::Warning);
     }
 }

@@ -38,7 +38,7 @@ impl OrderClient {
         match ordered {
             Ok(new) => {
                 // With a wrong clock, the certificate may not look valid yet. It is stored even so, and
-                // `Identity::update` tries again to install it.
+                // `Identity::install_latest` tries again to install it.
                 if let Err(error) = self.identity.install(&new.pem) {
                     tracing::warn!(error, "cannot serve the new certificate yet; check the clock");
                 }
@@ -60,7 +60,7 @@ impl OrderClient {
             tracing::warn!(%error, "cannot store the result of ordering a certificate; retrying");
             backoff.wait().await;
         }
-        self.identity.update(&self.node).await
+        self.identity.install_latest(&self.node).await
     }
 
     /// Finishes the order of an earlier attempt, then tries TLS-ALPN-01, and then HTTP-01. Each needs an order

@@ -1,4 +1,4 @@
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use esker_events_api::Options;
 use esker_events_memory::MemoryStore;
@@ -9,7 +9,10 @@ use tokio::time::sleep;
 use super::*;
 use crate::{
     settings::tests::{DAY, NOW, settings},
-    tls::{Authority, CertificateSource, Identity, ordering},
+    tls::{
+        Authority, CertificateSource, Identity, ordering,
+        rate_limits::{ACCOUNTS, LOST_CERTIFICATES, ORDERS},
+    },
     url::Url,
 };
 
