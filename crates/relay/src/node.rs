@@ -6,21 +6,25 @@
 //! - `settings_stream.rs` follows the operators' changes, and `changes.rs` checks and stores new ones.
 //! - `extensions.rs` has the traits through which the core calls optional features, and `visibility.rs` what a reader
 //!   sees.
-//! - `transfer.rs` and `restore.rs` have what those features need for a copy and a restore.
+//! - `transfer.rs` and `restore.rs` have what those features need for a copy and a restore, and `quarantine.rs` tells
+//!   them about events that come back.
 
 mod arrivals;
 mod changes;
 mod draft;
 mod extensions;
+mod files;
 mod groups;
 pub(crate) mod journal;
 mod membership;
 pub(crate) mod network;
+mod quarantine;
 mod repeats;
 mod restore;
 mod settings_stream;
 mod tokens;
 mod transfer;
+mod vanishing;
 mod versions;
 mod visibility;
 
@@ -30,11 +34,10 @@ use std::sync::{
 };
 
 use arc_swap::{ArcSwap, Guard};
-use bytes::Bytes;
 use esker_coord_runtime::{Store, Stream};
 use esker_events::{Turn, TurnError};
-use esker_events_api::{Clock, EventStore, Refused, quarantine::Destination, versions::VersionRule};
-use esker_nostr::{Event, EventId};
+use esker_events_api::{Clock, EventStore, Refused, versions::VersionRule};
+use esker_nostr::{Event, PublicKey};
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::{OnceCell, watch};
@@ -43,11 +46,13 @@ pub(crate) use self::{
     arrivals::{Arrival, Arrivals, REMEMBERED},
     changes::CHANGES_PER_ACTION,
     draft::SettingsDraft,
-    extensions::{Copier, Extensions, FileFacts, Part, PartFuture, Vanished, ends_membership},
+    extensions::{Copier, Extensions, Part, PartFuture},
+    files::FileFacts,
     groups::ContactLists,
     membership::{Membership, SettingsDiff},
     restore::Restore,
     transfer::Transfer,
+    vanishing::{Vanished, ends_membership},
     visibility::{AdmissionError, Viewer, Visibility, VisibilityRule},
 };
 pub use self::{
@@ -61,7 +66,7 @@ use crate::{
     counters::Counters,
     error::Error,
     identity::{RELAY_KEY, Signer, stored_keys},
-    settings::{Rules, Settings, StoredSettings},
+    settings::{Settings, StoredSettings},
 };
 
 /// The name of the stream that records all changes to the relay's settings.
@@ -78,7 +83,8 @@ pub struct Node {
     /// The latest stored events, in which the console looks for spam.
     pub(crate) arrivals: Arc<Arrivals>,
     settings: Arc<ArcSwap<Settings>>,
-    /// The store keeps old versions by this rule for as long as the node exists.
+    /// Decides by the current settings which replaced events the quarantine keeps. The store applies it only for as
+    /// long as this reference exists.
     _version_rule: Arc<VersionRule>,
     /// Locked while the next snapshot is built. It notifies its receivers once that snapshot is in place.
     swap_lock: Mutex<watch::Sender<()>>,
@@ -108,6 +114,7 @@ impl Node {
     ) -> Arc<Self> {
         settings.stored = Arc::new(StoredSettings::new(extensions.membership.annex()));
         let settings = Arc::new(ArcSwap::from_pointee(settings));
+
         let current = Arc::clone(&settings);
         let version_rule: Arc<VersionRule> = Arc::new(move |old| current.load().keeps_version(old));
         if let Some(quarantine) = store.quarantine() {
@@ -170,12 +177,13 @@ impl Node {
     pub(crate) async fn own_signer(&self) -> Result<&Signer, esker_coord_runtime::Error> {
         let load = async || {
             let signer = Signer::load(&self.coordination, RELAY_KEY, self.clock.clone()).await?;
-            self.swap_settings(|settings| settings.own_key.replace(signer.public_key()).is_none());
+            self.set_own_key(signer.public_key());
             Ok(signer)
         };
         self.signer.get_or_try_init(load).await
     }
 
+    /// Loads the relay's state without creating its key.
     pub(crate) async fn load_read_only(&self) -> Result<(), Error> {
         self.read_own_key().await?;
         self.refresh().await
@@ -184,9 +192,14 @@ impl Node {
     /// Loads the relay's public key, but does not create one if the store has none.
     async fn read_own_key(&self) -> Result<(), esker_coord_runtime::Error> {
         if let Some(keys) = stored_keys(&self.coordination).await? {
-            self.swap_settings(|settings| settings.own_key.replace(keys.public()).is_none());
+            self.set_own_key(keys.public());
         }
         Ok(())
+    }
+
+    /// Adds the relay's public key to the settings, unless they have one.
+    fn set_own_key(&self, key: PublicKey) {
+        self.swap_settings(|settings| settings.own_key.replace(key).is_none());
     }
 
     /// Catches up with everything that any node has stored so far: changes of the settings and the rooms, and contact
@@ -233,37 +246,6 @@ impl Node {
         self.was_full.load(Relaxed)
     }
 
-    /// Moves events from the quarantine back into the store, and returns how many the store took. It calls
-    /// `announce_restoring`, so the last call must have an empty list.
-    pub(crate) async fn restore_quarantined(&self, ids: Vec<EventId>) -> Result<u64, Error> {
-        let _restoring = self.restore_lock.lock().await;
-        self.announce_restoring(&ids).await?;
-        match self.store.quarantine().filter(|_| !ids.is_empty()) {
-            Some(quarantine) => Ok(quarantine.release(ids, Destination::Store).await?),
-            None => Ok(0),
-        }
-    }
-
-    /// Tells the parts of the state that these events are about to be stored again, and are not new. A last call
-    /// with an empty list tells them that no more events follow.
-    pub(crate) async fn announce_restoring(&self, ids: &[EventId]) -> Result<(), esker_events_api::Error> {
-        for part in &self.extensions.parts {
-            part.restoring(self, ids)
-                .await
-                .map_err(esker_events_api::Error::Engine)?;
-        }
-        Ok(())
-    }
-
-    /// The damaged events that this node's store has skipped: for each, its position in the store's change log and
-    /// its first bytes.
-    pub(crate) async fn damaged_events(&self) -> Result<Vec<(i64, Bytes)>, esker_events_api::Error> {
-        match self.store.quarantine() {
-            Some(quarantine) => quarantine.damaged().await,
-            None => Ok(Vec::new()),
-        }
-    }
-
     /// The settings now, for one quick decision.
     pub(crate) fn settings(&self) -> Guard<Arc<Settings>> {
         self.settings.load()
@@ -303,15 +285,6 @@ impl Node {
             swapped.send_replace(());
         }
         differs
-    }
-
-    /// Returns the configuration after an edit. The URLs stay, because the store and open connections depend on them.
-    fn edited_rules(settings: &Settings, edit: impl FnOnce(&mut Rules)) -> Rules {
-        let mut rules = Rules::clone(&settings.given);
-        edit(&mut rules);
-        rules.info.url.clone_from(&settings.rules.info.url);
-        rules.info.other_urls.clone_from(&settings.rules.info.other_urls);
-        rules
     }
 }
 

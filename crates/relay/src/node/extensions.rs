@@ -8,32 +8,13 @@
 //!
 //! Two features have a trait of their own besides: the rooms have [`VisibilityRule`], and the invites [`Membership`].
 
-use std::{any::Any, collections::HashMap, sync::Arc};
+use std::{any::Any, sync::Arc};
 
 use esker_db_api::BoxFuture;
-use esker_events_api::vanish;
-use esker_nostr::{Event, EventFields as _, EventId, PublicKey};
+use esker_nostr::{Event, EventId};
 
-use super::{Membership, Node, Restore, Transfer, VisibilityRule};
-use crate::{
-    error::Error,
-    finding::Finding,
-    settings::{Change, Subject, Target},
-};
-
-/// What operators see of an uploaded file. It is banned like an event, with its hash as the id.
-#[derive(Debug, Clone)]
-pub(crate) struct FileFacts {
-    pub(crate) hash: EventId,
-    pub(crate) media_type: String,
-    pub(crate) size: u64,
-    /// The keys that have uploaded it.
-    pub(crate) owners: Vec<PublicKey>,
-    /// The time of its first upload.
-    pub(crate) uploaded_at: i64,
-    /// True if it is banned, or all its owners are.
-    pub(crate) is_hidden: bool,
-}
+use super::{FileFacts, Membership, Node, Restore, Transfer, Vanished, VisibilityRule};
+use crate::{error::Error, finding::Finding, settings::Target};
 
 /// The features of a node.
 #[derive(Clone)]
@@ -81,18 +62,6 @@ impl Problem {
             is_derived: false,
         }
     }
-}
-
-/// The keys that have *vanished*, each with the time of its request to delete all its data (NIP-62).
-pub(crate) type Vanished = HashMap<PublicKey, i64>;
-
-/// The seconds by which a client's clock may be behind, so that its request to vanish seems older than its membership.
-const VANISH_SKEW: i64 = 300;
-
-/// True if a request to vanish ends a membership: the key had joined before the request. A membership that begins in
-/// the future was dated by a wrong clock, so it ends too.
-pub(crate) fn ends_membership(requested_at: i64, joined_at: i64, now: i64) -> bool {
-    joined_at <= requested_at.saturating_add(VANISH_SKEW) || joined_at > now.saturating_add(VANISH_SKEW)
 }
 
 /// The boxed future that the methods of `Part` and `Copier` return.
@@ -227,51 +196,6 @@ impl Node {
         matches!(item, Item::Blob(name) if name.starts_with(Transfer::BLOBS))
             || matches!(item, Item::Secret(name) if name.starts_with(Transfer::SECRETS))
             || self.extensions.parts.iter().any(|part| part.owns(item))
-    }
-
-    /// The number of uploaded files that a ban hides, that its end brings back, or that its purge deletes.
-    pub(crate) async fn count_files(&self, change: &Change) -> Result<u64, esker_events_api::Error> {
-        // A ban names its target itself. A purge has only the ban's case as its entry.
-        let purged = change
-            .entry
-            .parse()
-            .ok()
-            .filter(|_| change.subject == Subject::Quarantine);
-        let purged = purged.and_then(|case| Some(self.settings().stored.bans.get(&case)?.target));
-        let Some(target) = Target::of(change).or(purged) else {
-            return Ok(0);
-        };
-
-        let mut files = 0;
-        for part in &self.extensions.parts {
-            files += part.count_files(self, target).await?;
-        }
-        Ok(files)
-    }
-
-    /// Describes the uploaded file with this hash, even a hidden one.
-    pub(crate) async fn describe_file(
-        &self,
-        hash: EventId,
-    ) -> Result<Option<FileFacts>, esker_events_api::Error> {
-        for part in &self.extensions.parts {
-            if let Some(file) = part.describe_file(self, hash).await? {
-                return Ok(Some(file));
-            }
-        }
-        Ok(None)
-    }
-
-    /// The keys that these requests make vanish from this relay.
-    pub(crate) fn vanished_by<'e>(&self, requests: impl Iterator<Item = &'e Event>) -> Vanished {
-        // A request counts only if it is addressed to this relay or to all relays. A key's latest request applies.
-        let urls = self.settings().rules.info.all_urls();
-        let mut vanished = Vanished::new();
-        for request in requests.filter(|request| vanish::honours(request, &urls)) {
-            let until = vanished.entry(request.pubkey()).or_insert(i64::MIN);
-            *until = request.created_at().max(*until);
-        }
-        vanished
     }
 
     /// The part of the state that has this type.

@@ -103,7 +103,7 @@ impl Node {
     /// Changes the configuration, once the members of its groups are known. After an error, nothing is changed.
     pub(crate) async fn reconfigure(&self, edit: impl FnOnce(&mut Rules)) -> Result<(), Error> {
         let _resolving = self.contact_lists_lock.lock().await;
-        let rules = Self::edited_rules(&self.settings(), edit);
+        let rules = edited_rules(&self.settings(), edit);
         let resolved = ContactLists::Stored.resolve(&*self.store, &rules).await?;
         self.swap_settings(|settings| {
             settings.configure(rules);
@@ -112,4 +112,13 @@ impl Node {
         });
         Ok(())
     }
+}
+
+/// Returns the configuration after an edit. The URLs stay, because the store and open connections depend on them.
+fn edited_rules(settings: &Settings, edit: impl FnOnce(&mut Rules)) -> Rules {
+    let mut rules = Rules::clone(&settings.given);
+    edit(&mut rules);
+    rules.info.url.clone_from(&settings.rules.info.url);
+    rules.info.other_urls.clone_from(&settings.rules.info.other_urls);
+    rules
 }
