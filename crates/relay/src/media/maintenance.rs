@@ -157,7 +157,7 @@ async fn cancel_reservations(node: &Node, mut names: Vec<String>) -> Result<Vec<
     let mut edit = CatalogEdit::begin(node).await?;
     names.retain(|name| edit.unreferenced.contains_key(name));
     for name in &names {
-        edit.unreferenced.insert(name.clone(), None);
+        edit.schedule_removal(name.clone());
     }
     edit.commit().await?;
     Ok(names)

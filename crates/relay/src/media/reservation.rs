@@ -78,7 +78,7 @@ impl<'a> ReservationGuard<'a> {
         let Some(previous) = edit.unreferenced.remove(&self.name).flatten() else {
             // The reservation was cancelled. The bytes may have been created after the leader had removed their entry,
             // so they are listed for removal again.
-            edit.unreferenced.insert(self.name.clone(), None);
+            edit.schedule_removal(self.name.clone());
             edit.commit().await?;
             return Err(FileRefusal::EXPIRED);
         };

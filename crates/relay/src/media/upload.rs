@@ -60,7 +60,7 @@ struct StoredUpload {
 }
 
 impl Upload<'_> {
-    /// Receives and stores the file.
+    /// Receives the body, cleans it if the endpoint asks for that, writes it to the storage, and adds it to the catalog.
     async fn receive_and_store(&mut self, body: Body) -> Result<StoredUpload, FileRefusal> {
         let received = timeout(UPLOAD_TIMEOUT, self.receive(body)).await;
         // Suspend the connection's time limit. The rest is the relay's own work, which has its own time limits.
@@ -90,12 +90,7 @@ impl Upload<'_> {
             self.reservation.update(&self.declared).await?;
         }
 
-        let written = match sink {
-            Sink::Spool(spool) => self.media.storage.store(spool).await,
-            Sink::Direct(upload) => upload.finish().await,
-        };
-        written.map_err(|error| self.media.failed(StorageAction::Write, &error))?;
-        self.media.note_success();
+        self.media.write_bytes(sink).await?;
 
         let file_type = types::judge(declared_type, &head);
         let file = File {
@@ -244,6 +239,7 @@ impl Media {
 
         let stored = Box::pin(upload.receive_and_store(body)).await;
 
+        // Releasing the reservation also removes the new bytes.
         if stored.as_ref().is_ok_and(|stored| stored.keeps_new_bytes) {
             upload.reservation.disarm();
         } else {
@@ -255,7 +251,29 @@ impl Media {
         Ok(stored?.response)
     }
 
-    /// Adds the file to the catalog, or only its owner if the file is known.
+    /// Moves spooled bytes into the storage, or completes those that went there directly.
+    async fn write_bytes(&self, sink: Sink) -> Result<(), FileRefusal> {
+        let written = match sink {
+            Sink::Spool(spool) => self.storage.store(spool).await,
+            Sink::Direct(upload) => upload.finish().await,
+        };
+        written.map_err(|error| self.failed(StorageAction::Write, &error))?;
+        self.note_success();
+        Ok(())
+    }
+
+    /// If the catalog has this file, but its bytes are missing or have the wrong size, returns their name.
+    async fn name_of_lost_bytes(&self, node: &Node, hash: &str) -> Result<Option<String>, FileRefusal> {
+        let Some(known) = catalog::file(node, hash).await? else {
+            return Ok(None);
+        };
+        let size = self.storage.size(&known.name).await;
+        let size = size.map_err(|error| self.failed_to_read(hash, &error))?;
+        Ok((size != Some(known.size)).then_some(known.name))
+    }
+
+    /// Adds the file to the catalog, or only its owner if the file is known. If the known file's bytes are lost, the
+    /// new ones replace them.
     async fn add_to_catalog(
         &self,
         site: &Site,
@@ -265,23 +283,12 @@ impl Media {
         new: File,
     ) -> Result<StoredUpload, FileRefusal> {
         let node = &site.node;
-
-        // A known file is lost if its bytes are missing or have the wrong size. The new bytes then replace them.
-        let mut lost_name = None;
-        if let Some(known) = catalog::file(node, hash).await? {
-            let found = self
-                .storage
-                .size(&known.name)
-                .await
-                .map_err(|error| self.failed_to_read(hash, &error))?;
-            lost_name = (found != Some(known.size)).then_some(known.name);
-        }
+        let lost_name = self.name_of_lost_bytes(node, hash).await?;
 
         // The reservation is gone if the leader has cancelled the upload.
         let mut edit = CatalogEdit::begin(node).await?;
-        let is_reserved = edit.unreferenced.get(&new.name).is_some_and(Option::is_some);
-        if !is_reserved {
-            edit.unreferenced.insert(new.name, None);
+        if !edit.is_reserved(&new.name) {
+            edit.schedule_removal(new.name);
             edit.commit().await?;
             return Err(FileRefusal::EXPIRED);
         }
@@ -300,14 +307,14 @@ impl Media {
             file.name.clone_from(&new.name);
         }
         correct_type(&mut file, &new, owner);
-        let uploaded = *file.owners.entry(owner.to_string()).or_insert(node.clock.now());
+        let uploaded_at = *file.owners.entry(owner.to_string()).or_insert(node.clock.now());
 
         edit.set(hash, &file).await?;
         let usage = edit.usage.clone();
         edit.commit().await?;
         *self.usage.lock() = usage;
 
-        let answer = json_response(&descriptor(site, &request.headers, hash, &file, uploaded));
+        let answer = json_response(&descriptor(site, &request.headers, hash, &file, uploaded_at));
         Ok(StoredUpload {
             response: (status, answer).into_response(),
             keeps_new_bytes: file.name == new.name,

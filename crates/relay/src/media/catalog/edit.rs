@@ -45,6 +45,16 @@ impl<'n> CatalogEdit<'n> {
         })
     }
 
+    /// True if a running upload has reserved this name for its bytes.
+    pub(in crate::media) fn is_reserved(&self, name: &str) -> bool {
+        self.unreferenced.get(name).is_some_and(Option::is_some)
+    }
+
+    /// Lets the leader remove the bytes with this name, and cancels any reservation of it.
+    pub(in crate::media) fn schedule_removal(&mut self, name: String) {
+        self.unreferenced.insert(name, None);
+    }
+
     async fn get<T: DeserializeOwned>(&mut self, name: &str) -> Result<Option<T>, TurnError> {
         Ok(self
             .turn
@@ -75,7 +85,7 @@ impl<'n> CatalogEdit<'n> {
         // Subtract the old version from the usage. Its bytes stay unreferenced unless the new version has them too.
         let before = self.file(hash).await?;
         if let Some(before) = &before {
-            self.unreferenced.insert(before.name.clone(), None);
+            self.schedule_removal(before.name.clone());
             self.usage.files = self.usage.files.saturating_sub(1);
             self.usage.bytes = self.usage.bytes.saturating_sub(before.size);
         }
