@@ -30,8 +30,8 @@ pub use self::{
 };
 pub(crate) use self::{
     access::{
-        AccessState, accept_access, check_access, inherit_access, inherit_last_access, keep_limits,
-        mark_access_restored, warn_of_inherited_access,
+        AccessState, accept_access, check_access, inherit_access, inherit_last_access, mark_access_restored,
+        record_limits, warn_of_inherited_access,
     },
     restore::{carry_over, merge, republish},
     rotation::{adopt_key, retire_keys},

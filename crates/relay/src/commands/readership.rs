@@ -53,7 +53,7 @@ impl Administration {
     /// The limits of this relay.
     pub async fn readership(&self) -> Result<Readership, CommandError> {
         self.read_rooms().await?;
-        let doubts_rooms = self.node.part::<Rooms>().is_doubtful();
+        let doubts_rooms = self.node.part::<Rooms>().may_lack_private_room();
         Ok(Readership::new(Arc::clone(&self.node), doubts_rooms))
     }
 }
@@ -71,7 +71,7 @@ impl Readership {
         if let Some(node) = coordination.map(node)
             && node.load_read_only().await.is_ok()
         {
-            let doubts_rooms = node.part::<Rooms>().is_doubtful();
+            let doubts_rooms = node.part::<Rooms>().may_lack_private_room();
             return Self::new(node, doubts_rooms);
         }
 
@@ -91,7 +91,7 @@ impl Readership {
 
     /// Makes the store keep the limits of the configuration. Call it before adding events.
     pub async fn record(&self) -> Result<(), CommandError> {
-        Ok(state::keep_limits(&self.node).await?)
+        Ok(state::record_limits(&self.node).await?)
     }
 
     /// Fails if a relay would not start, because it can neither apply nor has lifted one of the store's limits.

@@ -84,7 +84,7 @@ impl Administration {
     /// or adding the events of rooms.
     async fn index_rooms(&self) -> Result<(), CommandError> {
         self.read_rooms().await?;
-        Ok(self.node.part::<Rooms>().assign(&self.node).await?)
+        Ok(self.node.part::<Rooms>().assign_audiences(&self.node).await?)
     }
 
     /// The rooms that are not deleted.

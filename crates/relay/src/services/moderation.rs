@@ -57,8 +57,8 @@ pub(crate) fn service() -> Service {
     Service::on_leader("moderation", moderate)
 }
 
-/// Applies all bans, and then handles new changes and late arrivals. It reviews the cases every `REVIEW_INTERVAL_SECS`
-/// seconds.
+/// Applies all bans, and then handles new changes and *late arrivals*: banned events that are stored after their ban, as
+/// by an import.
 async fn moderate(node: Arc<Node>) -> Result<()> {
     let late = Arc::new(LateArrivals::default());
     let _observing = late.watch(&node);
@@ -70,35 +70,7 @@ async fn moderate(node: Arc<Node>) -> Result<()> {
         let checked_settings = node.snapshot();
         moderation.carry_out_pending().await?;
         moderation.hide_all().await?;
-
-        let mut reviewed_at = None;
-        loop {
-            let now = node.clock.now();
-            // A review is also due if the clock was set back to before the last one.
-            if reviewed_at.is_none_or(|at| !(at..at + REVIEW_INTERVAL_SECS).contains(&now)) {
-                reviewed_at = Some(now);
-                moderation.review_cases().await?;
-            }
-
-            // Wait for a change of the settings, a late arrival, the next review, or a clock that is set back.
-            let has_news = |settings: &Settings| {
-                !settings.stored.pending.is_empty() || settings.may_hide_more_than(&checked_settings)
-            };
-            tokio::select! {
-                settings = node.wait_for(has_news) => {
-                    if settings.may_hide_more_than(&checked_settings) {
-                        break;
-                    }
-                    moderation.carry_out_pending().await?;
-                }
-                () = late.news.notified() => {
-                    let targets = take(&mut *late.targets.lock());
-                    moderation.hide_or_defer(&targets).await?;
-                }
-                () = node.clock.sleep_until(reviewed_at.unwrap_or(now).saturating_add(REVIEW_INTERVAL_SECS)) => {}
-                () = set_back(&node.clock, now) => {}
-            }
-        }
+        moderation.handle_changes(&checked_settings, &late).await?;
     }
 }
 
@@ -110,6 +82,40 @@ pub(crate) struct Moderation<'n> {
 impl<'n> Moderation<'n> {
     pub(crate) fn new(node: &'n Node) -> Self {
         Self { node }
+    }
+
+    /// Handles new changes and late arrivals, and reviews the cases. Returns once the bans may reach more events than
+    /// under `checked_settings`.
+    async fn handle_changes(&self, checked_settings: &Settings, late: &LateArrivals) -> Result<()> {
+        let node = self.node;
+        let mut reviewed_at: Option<i64> = None;
+        loop {
+            let now = node.clock.now();
+            // A review is also due if the clock was set back to before the last one.
+            if reviewed_at.is_none_or(|at| !(at..at + REVIEW_INTERVAL_SECS).contains(&now)) {
+                reviewed_at = Some(now);
+                self.review_cases().await?;
+            }
+            let next_review_at = reviewed_at.unwrap_or(now).saturating_add(REVIEW_INTERVAL_SECS);
+
+            let has_news = |settings: &Settings| {
+                !settings.stored.pending.is_empty() || settings.may_hide_more_than(checked_settings)
+            };
+            tokio::select! {
+                settings = node.wait_for(has_news) => {
+                    if settings.may_hide_more_than(checked_settings) {
+                        return Ok(());
+                    }
+                    self.carry_out_pending().await?;
+                }
+                () = late.news.notified() => {
+                    let targets = take(&mut *late.targets.lock());
+                    self.hide_or_defer(&targets).await?;
+                }
+                () = node.clock.sleep_until(next_review_at) => {}
+                () = set_back(&node.clock, now) => {}
+            }
+        }
     }
 
     /// Carries out the pending changes in order, and records how many events each has affected.
@@ -143,7 +149,7 @@ impl<'n> Moderation<'n> {
                 moved.case_without_space.is_none().then_some(events)
             }
             // The events of a deferred ban have never left the store, but count as restored too.
-            Effect::Restore(case) => match self.empty_case(case, None).await {
+            Effect::Restore(case) => match self.empty_case_if_due(case, None).await {
                 Err(_) if node.refresh_is_full().await => None,
                 released => Some(released?.restored.max(hidden_in_place(node, case))),
             },
@@ -194,7 +200,7 @@ impl<'n> Moderation<'n> {
     /// Deletes the events of a ban or a removal forever, and returns their number.
     async fn purge(&self, case: i64) -> Result<u64> {
         let target = target_of(self.node, case);
-        let emptied = self.empty_case(case, None).await?.deleted;
+        let emptied = self.empty_case_if_due(case, None).await?.deleted;
 
         // The store may still have events of the target, because it had no space to move them, or because an import has
         // added some. The case is purged, so `hide` deletes its events instead of moving them.
@@ -226,14 +232,8 @@ impl<'n> Moderation<'n> {
         node.read_changes().await?;
 
         for case in cases {
-            let stored = Arc::clone(&node.settings().stored);
             // A case with an unfinished restore or purge is left to that change, which counts its events.
-            let empties_case = |effect: &Effect| matches!(effect, Effect::Restore(of) | Effect::Purge(of) if *of == case.number);
-            let is_being_emptied = stored
-                .pending
-                .values()
-                .chain(stored.deferred.values())
-                .any(empties_case);
+            let is_being_emptied = is_being_emptied(&node.settings(), case.number);
             let state = node.settings().case_state(case.number);
 
             // If a wrong clock has dated the case in the future, a new `Done` record restarts its time for an undo.
@@ -241,7 +241,7 @@ impl<'n> Moderation<'n> {
                 node.publish([done_record(node, case.number, case.events)])
                     .await?;
             } else if !is_being_emptied {
-                self.empty_case(case.number, Some(&timeline)).await?;
+                self.empty_case_if_due(case.number, Some(&timeline)).await?;
             }
         }
 
@@ -251,12 +251,11 @@ impl<'n> Moderation<'n> {
 
 /// Returns the record that marks a change as carried out.
 fn done_record(node: &Node, change: i64, events: u64) -> Record {
-    let at = node.clock.now();
     Record::Done {
         change,
         events,
         files: 0,
-        at,
+        at: node.clock.now(),
     }
 }
 
@@ -300,11 +299,18 @@ pub(super) async fn restart_undo_period(
     let is_old = stored
         .bans
         .get(&case)
-        .is_some_and(|ban| ban.held_at < node.clock.now() - REVIEW_INTERVAL_SECS);
+        .is_some_and(|ban| ban.quarantined_at < node.clock.now() - REVIEW_INTERVAL_SECS);
     if is_old && !stored.pending.contains_key(&case) && !stored.deferred.contains_key(&case) {
         node.publish([done_record(node, case, 0)]).await?;
     }
     Ok(())
+}
+
+/// True if a pending or deferred change restores or purges this case.
+fn is_being_emptied(settings: &Settings, case: i64) -> bool {
+    let stored = &settings.stored;
+    let mut effects = stored.pending.values().chain(stored.deferred.values());
+    effects.any(|effect| matches!(effect, Effect::Restore(of) | Effect::Purge(of) if *of == case))
 }
 
 /// Returns the number and the effect of the oldest pending change.
@@ -314,7 +320,7 @@ fn first_pending(settings: &Settings) -> Option<(i64, Effect)> {
 }
 
 /// The filters for all events of these targets.
-fn filters(targets: &[Target]) -> [Filter; 2] {
+fn filters_for(targets: &[Target]) -> [Filter; 2] {
     let mut authors = Vec::new();
     let mut ids = Vec::new();
     for target in targets {

@@ -76,20 +76,19 @@ impl AppliedChange {
         self.change.denies() && matches!(self.value_before, Some(Value::Denied(_)))
     }
 
-    /// Returns the changes that undo this one. The first restores the entry's earlier value, and the others restore the
-    /// rights of a deleted role. The undo of a repeated ban lifts the ban, instead of restoring the earlier one.
-    pub(crate) fn undoing(&self) -> Vec<Change> {
-        let Change { subject, entry, .. } = &self.change;
-        let given = Value::Allowed(String::new());
-        let rights = self
-            .dropped_rights
-            .iter()
-            .map(|right| Change::new(Subject::Right, right, Some(given.clone())));
+    /// Returns the change that restores the entry's earlier value. For a repeated ban, it lifts the ban instead of
+    /// restoring the earlier one.
+    pub(crate) fn inverse(&self) -> Change {
         let before = self.value_before.clone().filter(|_| !self.repeats_ban());
-        [Change::new(*subject, entry, before)]
-            .into_iter()
-            .chain(rights)
-            .collect()
+        Change::new(self.change.subject, &self.change.entry, before)
+    }
+
+    /// Returns all changes that undo this one: its [inverse](Self::inverse), and then those that restore the rights of
+    /// a deleted role.
+    pub(crate) fn undoing(&self) -> Vec<Change> {
+        let grant = |right: &String| Change::new(Subject::Right, right, Some(Value::Allowed(String::new())));
+        let rights = self.dropped_rights.iter().map(grant);
+        [self.inverse()].into_iter().chain(rights).collect()
     }
 
     /// Returns `true` if this change has removed a member whose membership is over by `now`. An undo would only restore

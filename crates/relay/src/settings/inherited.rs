@@ -66,9 +66,15 @@ impl AccessLimit {
     }
 }
 
-/// False for the private kinds that every relay guards, or that no store keeps.
-fn needs_own_limit(kind: u16) -> bool {
+/// False for the private kinds that every relay guards by default, and for ephemeral ones, which no store keeps.
+fn is_unusual_private_kind(kind: u16) -> bool {
     !PRIVATE.contains(&kind) && !kind::is_ephemeral(kind)
+}
+
+/// True if a configuration has an operator, an allowed author or a group.
+fn names_any_key(rules: &Rules) -> bool {
+    let has_operator = !rules.operators.is_empty() || !rules.info.pubkey.is_empty();
+    has_operator || !rules.lists.authors.allowed.is_empty() || !rules.groups.is_empty()
 }
 
 /// What a configuration keeps from strangers. The operators' changes are not part of it, because the store has those anyway.
@@ -76,9 +82,11 @@ fn needs_own_limit(kind: u16) -> bool {
 pub(crate) struct ReadLimits {
     /// The keys that the configuration lets read, in hexadecimal. `None` if anyone may read.
     pub(crate) readers: Option<Vec<String>>,
+    /// True if only allowed authors write.
     pub(crate) limits_writers: bool,
     /// The only kinds that may be read. It is empty if 0.1.4 has recorded the limit, without its kinds.
     pub(crate) kinds: Option<Vec<u16>>,
+    /// True if a read policy, such as a plugin, decides about filters.
     pub(crate) has_policy: bool,
     pub(crate) private_kinds: Vec<u16>,
     #[serde(default)]
@@ -97,8 +105,12 @@ impl ReadLimits {
 
     /// True if a relay without a configuration would show more.
     pub(crate) fn exceeds_defaults(&self) -> bool {
-        let has_own_kinds = self.private_kinds.iter().copied().any(needs_own_limit);
-        self.readers.is_some() || self.kinds.is_some() || self.has_policy || self.has_rooms || has_own_kinds
+        let has_unusual_kinds = self.private_kinds.iter().copied().any(is_unusual_private_kind);
+        self.readers.is_some()
+            || self.kinds.is_some()
+            || self.has_policy
+            || self.has_rooms
+            || has_unusual_kinds
     }
 
     /// Adds the limits that only `other` has.
@@ -146,8 +158,7 @@ impl ReadLimits {
         rules.only_allowed_read = true;
         rules.lists.only_allowed |= kept.limits_writers;
         // A configuration that names any key decides who reads, so that it can still remove a reader.
-        let has_operator = !rules.operators.is_empty() || !rules.info.pubkey.is_empty();
-        if !has_operator && rules.lists.authors.allowed.is_empty() && rules.groups.is_empty() {
+        if !names_any_key(rules) {
             let keys = readers.iter().filter_map(|key| PublicKey::from_hex(key));
             rules.groups.push(Group {
                 name: RECORDED_READERS_GROUP.into(),
@@ -194,10 +205,12 @@ impl Settings {
         self.rules.has_rooms || self.recorded.has_rooms && !self.lifts(AccessLimit::Rooms)
     }
 
-    /// The limits that keep the events of a kind from a stranger, apart from those of rooms.
+    /// The limits that keep the events of a kind from a stranger, apart from those of rooms. A recorded limit counts
+    /// until it is lifted, even if it is unmet.
     pub(crate) fn limits_on(&self, kind: u16) -> impl Iterator<Item = AccessLimit> + use<> {
         use AccessLimit::{ReadKinds, ReadPolicy, Readers};
         let recorded = &self.recorded;
+        // An unreadable record of the settings closes the relay to strangers too.
         let is_closed = self.limits_readers() || !self.stored.unreadable.is_empty();
         let has_policy = self.fixed.has_read_policies || recorded.has_policy && !self.lifts(ReadPolicy);
         let is_unlisted = match &self.rules.demands.read_kinds {
@@ -221,7 +234,7 @@ impl Settings {
     /// unless its operator says otherwise.
     pub(crate) fn portable_limits_on(&self, kind: u16) -> impl Iterator<Item = AccessLimit> + use<> {
         let limits = self.limits_on(kind);
-        limits.filter(move |limit| *limit != AccessLimit::PrivateKinds || needs_own_limit(kind))
+        limits.filter(move |limit| *limit != AccessLimit::PrivateKinds || is_unusual_private_kind(kind))
     }
 
     /// The first of these limits that does not apply to the events of a kind here.

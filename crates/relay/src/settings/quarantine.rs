@@ -57,8 +57,12 @@ impl Settings {
             Target::Author(key) => self.ban_of(&key).is_some(),
             Target::Event(_) => true,
         });
-        let removal = self.stored.removals.get(&case).map(|removal| removal.held_at);
-        match ban.map(|ban| ban.held_at).or(removal) {
+        let removal = self
+            .stored
+            .removals
+            .get(&case)
+            .map(|removal| removal.quarantined_at);
+        match ban.map(|ban| ban.quarantined_at).or(removal) {
             _ if !self.stored.unreadable.is_empty() => CaseState::Unknown,
             Some(since) => CaseState::Since(since),
             None => CaseState::Lifted,

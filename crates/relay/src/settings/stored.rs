@@ -53,7 +53,7 @@ pub(crate) struct Ban {
     /// The operator who has most recently banned the target.
     pub(super) by: Operator,
     /// The time at which it last moved events into the quarantine.
-    pub(crate) held_at: i64,
+    pub(crate) quarantined_at: i64,
 }
 
 /// A case with events that the relay has removed suddenly.
@@ -65,7 +65,7 @@ pub(crate) struct Removal {
     /// events are added to it.
     pub(crate) open_since: Option<i64>,
     /// The time at which it last got events.
-    pub(crate) held_at: i64,
+    pub(crate) quarantined_at: i64,
 }
 
 /// An author or an event that can be banned.
@@ -187,25 +187,24 @@ impl StoredSettings {
 
     /// True if a change's entry has the value that its undo would give it.
     pub(crate) fn is_undone(&self, made: &AppliedChange) -> bool {
-        let undoing = &self.history.reversed_by_undo(made).undoing()[0];
-        self.get(undoing.subject, &undoing.entry) == undoing.value.as_ref()
+        let inverse = self.history.reversed_by_undo(made).inverse();
+        self.get(inverse.subject, &inverse.entry) == inverse.value.as_ref()
     }
 
-    /// True if a checked change asks for what is in force already. Another reason for a ban or a membership makes no
+    /// True if a [checked](Change::checked) change asks for what is in force already. Another reason for a ban or a membership makes no
     /// difference (RELAY-260).
     pub(crate) fn is_in_force(&self, change: &Change) -> bool {
-        match (
-            self.get(change.subject, &change.entry),
-            &change.value,
-            Target::of(change),
-        ) {
-            (Some(Value::Allowed(_)), Some(Value::Allowed(_)), Some(Target::Author(key))) => {
-                self.membership_ends.until(&key).is_none()
-            }
-            // The reason of an allowed event has the dismissals of a report.
-            (Some(Value::Denied(_)), Some(Value::Denied(_)), _)
-            | (Some(Value::Allowed(_)), Some(Value::Allowed(_)), None) => true,
-            (current, wanted, _) => current == wanted.as_ref(),
+        let current = self.get(change.subject, &change.entry);
+        match (current, &change.value) {
+            (Some(Value::Allowed(_)), Some(Value::Allowed(_))) => match Target::of(change) {
+                // Allowing a member again removes the end of the membership.
+                Some(Target::Author(key)) => self.membership_ends.until(&key).is_none(),
+                // A dismissed report is an allowed event, whose reason lists what it was dismissed for.
+                Some(Target::Event(_)) => current == change.value.as_ref(),
+                None => true,
+            },
+            (Some(Value::Denied(_)), Some(Value::Denied(_))) => true,
+            (_, wanted) => current == wanted.as_ref(),
         }
     }
 

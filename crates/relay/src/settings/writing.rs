@@ -4,8 +4,8 @@
 //! trust the author. Afterwards, it decides by the [`Standing`] of the event's [`accountable_key`]. A relay that limits
 //! its writers still lets a stranger's event in through a [`StrangerAccess`].
 //!
-//! A *group message* (kind 445) is an encrypted message under a one-time key, and is unrelated to both the configured
-//! groups and rooms.
+//! A *member* here is an allowed author who may write ([`Standing::Member`]). A *group message* (kind 445) is an encrypted
+//! message under a one-time key, and is unrelated to both the configured groups and rooms.
 
 use esker_nostr::{Event, EventFields, PublicKey, kind};
 
@@ -138,14 +138,14 @@ impl Settings {
     /// Checks that the client has authenticated, if this event needs that.
     fn check_authenticated(&self, event: &Event, keys: &[PublicKey]) -> Result<(), Refused> {
         // A banned key counts as authenticated only for a withdrawal.
-        let counts = |key| is_withdrawal(event.kind()) || self.standing(key) != Standing::Banned;
+        let is_valid_key = |key| is_withdrawal(event.kind()) || self.standing(key) != Standing::Banned;
         let unmet_demand = if kind::APP_DATA.contains(&event.kind()) && self.guards_app_data() {
             (!keys.contains(&event.pubkey()))
                 .then_some("app data only from its authenticated author (NIP-78)")
         } else {
             let is_unknown = self.rules.demands.auth_to_write
                 && !self.is_open_kind(event.kind())
-                && !keys.iter().any(counts);
+                && !keys.iter().any(is_valid_key);
             is_unknown.then_some("events only from authenticated clients (NIP-42)")
         };
 

@@ -7,8 +7,10 @@
 //!
 //! The rules are saved with the epoch of the change log, which a restore replaces. So rules from another epoch are those
 //! of a backup. The leader overwrites them only once the relay applies them all, or the operator accepts the difference.
-//! `part.rs` has the health check, and carries the record through a copy or a restore.
+//! `limits.rs` applies and extends the limits. `part.rs` has the health check, and carries the record through a copy or
+//! a restore.
 
+mod limits;
 mod part;
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
@@ -17,7 +19,10 @@ use esker_events_api::Error;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-pub(crate) use self::part::AccessState;
+pub(crate) use self::{
+    limits::{check_access, inherit_access, inherit_last_access, record_limits, warn_of_inherited_access},
+    part::AccessState,
+};
 use crate::{
     node::Node,
     services::{Service, ServiceError},
@@ -28,13 +33,6 @@ const BLOB: &str = "relay.access";
 
 /// The time between two attempts to record rules that are not accepted yet.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-
-const INHERITED: &str = "only allowed authors may read, because the store was served so before";
-const INHERITED_REMEDY: &str =
-    "bring back the former configuration, or open the relay with `policy.readers = \"all\"`";
-const ROOMS_OFF: &str =
-    "the store was served with rooms, so it refuses their events, and hides those of unknown rooms";
-const ROOMS_REMEDY: &str = "set `rooms.enabled` to true or false";
 
 /// A limit on who reads or writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -89,7 +87,8 @@ impl AccessRule {
 /// The access rules as they are stored.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct RecordedAccess {
-    /// The epoch of the change log in which the rules were in force. `None` for the rules of a backup.
+    /// The epoch of the change log in which the rules were in force. Any but the present epoch, and `None`, mark the
+    /// rules of a backup.
     epoch: Option<u64>,
     rules: BTreeSet<AccessRule>,
     /// `None` if no relay has served the store, or the last one was 0.1.4.
@@ -164,92 +163,32 @@ fn rules_of(settings: &Settings) -> BTreeSet<AccessRule> {
 
 /// Adds the rules of `source` to those that `node` is expected to apply, when the events of `source` are merged into
 /// `node`. Returns the source's rules that `node` does not apply.
-pub(crate) async fn expect_access(source: &Node, node: &Node) -> Result<Vec<AccessRule>, Error> {
-    let expected = RecordedAccess::read(source).await?;
+pub(crate) async fn merge_access(source: &Node, node: &Node) -> Result<Vec<AccessRule>, Error> {
+    let of_source = RecordedAccess::read(source).await?;
     let mut own = RecordedAccess::read(node).await?;
     let is_new_store = own == RecordedAccess::default();
-    let has_all_rules = expected.rules.is_subset(&own.rules);
+    let has_all_rules = of_source.rules.is_subset(&own.rules);
     if !has_all_rules {
+        // Set the limits first. Otherwise `limits` could derive further ones from the added rules.
         own.limits = Some(own.limits());
         // Without an epoch, the rules count as those of a backup, so the relay does not overwrite them.
         own.epoch = None;
-        own.rules.extend(&expected.rules);
+        own.rules.extend(&of_source.rules);
     }
     if is_new_store {
-        own.limits = Some(expected.limits()).filter(ReadLimits::exceeds_defaults);
+        own.limits = Some(of_source.limits()).filter(ReadLimits::exceeds_defaults);
     }
     if own != RecordedAccess::default() {
         node.save_blob(BLOB, &own).await?;
     }
 
     inherit_access(node).await?;
-    keep_limits(node).await?;
+    record_limits(node).await?;
     Ok(if has_all_rules {
         Vec::new()
     } else {
-        expected.missing_in(node)
+        of_source.missing_in(node)
     })
-}
-
-/// Records the limits of a command's configuration, before the command adds events that depend on them. It lifts none.
-pub(crate) async fn keep_limits(node: &Node) -> Result<(), Error> {
-    let limits = node.settings().read_limits();
-    add_limits(node, limits).await
-}
-
-/// Adds limits to the recorded ones.
-async fn add_limits(node: &Node, limits: ReadLimits) -> Result<(), Error> {
-    let mut recorded = RecordedAccess::read(node).await?;
-    let limits = recorded.limits().union(limits);
-    if limits.exceeds_defaults() && limits != recorded.limits() {
-        recorded.limits = Some(limits);
-        node.save_blob(BLOB, &recorded).await?;
-    }
-    Ok(())
-}
-
-/// Like [`inherit_access`], for a node that cannot read the operators' changes. If those limited the readers when the
-/// store was last served, they still do. An unreadable record closes the store.
-pub(crate) async fn inherit_last_access(node: &Node) {
-    let limits = match RecordedAccess::read(node).await {
-        Ok(recorded) if recorded.rules.contains(&AccessRule::AllowedReaders) => {
-            recorded.limits().union(ReadLimits::closed())
-        }
-        Ok(recorded) => recorded.limits(),
-        Err(_) => ReadLimits::closed(),
-    };
-    node.swap_settings(|settings| settings.inherit(limits));
-}
-
-/// Applies the limits that the store has recorded.
-pub(crate) async fn inherit_access(node: &Node) -> Result<(), Error> {
-    let limits = RecordedAccess::read(node).await?.limits();
-    node.swap_settings(|settings| settings.inherit(limits));
-    Ok(())
-}
-
-pub(crate) fn warn_of_inherited_access(node: &Node) {
-    let settings = node.settings();
-    if settings.inherits_readers() {
-        tracing::warn!("{INHERITED}; {INHERITED_REMEDY}");
-    }
-    if has_rooms_off(&settings) {
-        tracing::warn!("{ROOMS_OFF}; {ROOMS_REMEDY}");
-    }
-}
-
-fn has_rooms_off(settings: &Settings) -> bool {
-    settings.hides_unknown_rooms() && !settings.rules.has_rooms
-}
-
-/// Fails if a relay cannot apply a limit that it has inherited.
-pub(crate) fn check_access(node: &Node) -> Result<(), crate::error::Error> {
-    let limits = node.settings().unmet_limits();
-    if limits.is_empty() {
-        Ok(())
-    } else {
-        Err(crate::error::Error::Access { limits })
-    }
 }
 
 /// Marks the recorded rules as those of a backup, and returns those that the node lacks.
@@ -271,10 +210,11 @@ pub(crate) async fn accept_access(node: &Node) -> Result<(), Error> {
 
 /// Records the limits and the rules in force. While the rules are more open than those of a restored backup, it keeps
 /// the latter and returns `false`.
-async fn record(node: &Node) -> Result<bool, Error> {
+async fn record_in_force(node: &Node) -> Result<bool, Error> {
     let recorded = RecordedAccess::read(node).await?;
     let epoch = Some(node.store.log().end().await?.epoch());
-    let is_accepted = recorded.epoch == epoch || recorded.missing_in(node).is_empty();
+    let is_of_backup = recorded.epoch != epoch;
+    let may_replace_rules = !is_of_backup || recorded.missing_in(node).is_empty();
 
     // Another node may have recorded limits since this one has started.
     let mut settings = Settings::clone(&node.settings());
@@ -283,7 +223,7 @@ async fn record(node: &Node) -> Result<bool, Error> {
         limits: Some(settings.read_limits()),
         ..recorded.clone()
     };
-    if is_accepted {
+    if may_replace_rules {
         present.epoch = epoch;
         present.rules = rules_of(&node.settings());
     }
@@ -291,13 +231,13 @@ async fn record(node: &Node) -> Result<bool, Error> {
     if present != recorded {
         node.save_blob(BLOB, &present).await?;
     }
-    Ok(is_accepted)
+    Ok(may_replace_rules)
 }
 
-/// Like [`record`], but a failure is only logged. A relay on a full disk or a standby must still serve, and
+/// Like [`record_in_force`], but a failure is only logged, and returns `false`. A relay on a full disk or a standby must still serve, and
 /// the health check `writes` reports those causes.
 async fn try_to_record(node: &Node) -> bool {
-    record(node).await.unwrap_or_else(|error| {
+    record_in_force(node).await.unwrap_or_else(|error| {
         tracing::debug!(%error, "cannot record the access rules");
         false
     })
@@ -306,7 +246,7 @@ async fn try_to_record(node: &Node) -> bool {
 /// Returns the service that keeps the recorded rules up to date. They are first recorded before the relay serves, so
 /// that its first backup has them.
 pub(super) fn service() -> Service {
-    Service::on_leader("access rules", follow).prepared(async |node| {
+    Service::on_leader("access rules", keep_recording).prepared(async |node| {
         check_access(&node)?;
         warn_of_inherited_access(&node);
         try_to_record(&node).await;
@@ -315,7 +255,7 @@ pub(super) fn service() -> Service {
 }
 
 /// Records the rules whenever they change, and retries until that succeeds.
-async fn follow(node: Arc<Node>) -> Result<(), ServiceError> {
+async fn keep_recording(node: Arc<Node>) -> Result<(), ServiceError> {
     loop {
         let before = node.snapshot();
         let rules = rules_of(&before);

@@ -57,7 +57,7 @@ pub enum CopyError {
 }
 
 /// The kinds of coordination objects that applications may keep in the relay's store.
-const KINDS: [ObjectKind; 3] = [ObjectKind::Queue, ObjectKind::Stream, ObjectKind::Schedule];
+const APP_OBJECT_KINDS: [ObjectKind; 3] = [ObjectKind::Queue, ObjectKind::Stream, ObjectKind::Schedule];
 
 /// A kind of object, such as a queue, and the names of the applications' objects of that kind that a copy has
 /// left out.
@@ -92,19 +92,49 @@ enum Checkpoint {
 }
 
 impl Checkpoint {
+    /// Returns the checkpoint of a copy, and the position that an earlier copy has saved, if there was one. `end` is the
+    /// end of the source's log.
+    async fn open(
+        source: &Node,
+        target: &Node,
+        kind: CopySource,
+        end: LogPosition,
+        target_epoch: u64,
+    ) -> Result<(Self, Option<LogPosition>)> {
+        let name = format!("copy to {target_epoch:016x}");
+        let in_source = source.store.log().position_of(name.clone()).await?;
+        let CopySource::Backup(hash) = kind else {
+            return Ok((Self::InSource(name), in_source));
+        };
+
+        // A backup has a position too, if it was made of a relay that was copied to this destination. The offset in the
+        // destination overrides it.
+        let blob = format!("{}offset.{hash:016x}", Transfer::BLOBS);
+        let in_target = target.blob::<i64>(&blob).await?.map(|offset| {
+            let base = in_source.unwrap_or(start_of_log(end));
+            base.at(offset.min(end.offset()))
+        });
+        Ok((Self::InTarget(blob), in_target.or(in_source)))
+    }
+
     /// Records the position at which the next copy continues. `is_end` is true if the whole log is copied.
     async fn save(&self, transfer: &Transfer, position: LogPosition, is_end: bool) -> Result {
         match self {
             Self::InSource(name) => transfer.source.store.log().save(name.clone(), position).await?,
             Self::InTarget(blob) => {
                 // Each temporary copy of a backup skips a range of unused offsets (DB-23), so the next one's log ends at
-                // a different offset. `i64::MAX` stands for the end, and `begin` lowers it to the actual end.
+                // a different offset. `i64::MAX` stands for the end, and `open` lowers it to the actual end.
                 let offset = if is_end { i64::MAX } else { position.offset() };
                 transfer.target.save_blob(blob, &offset).await?;
             }
         }
         Ok(())
     }
+}
+
+/// Returns the position before the first change of the log that ends at `end`.
+fn start_of_log(end: LogPosition) -> LogPosition {
+    LogPosition::start(end.epoch(), end.offset())
 }
 
 /// A copy in progress. It continues where an earlier one between the same stores has stopped.
@@ -136,29 +166,24 @@ impl StoreCopy {
         kind: CopySource,
         takes_apps: bool,
     ) -> Result<Self> {
-        let log = source.store.log();
-        let end = log.end().await?;
+        let end = source.store.log().end().await?;
         let target_end = target.store.log().end().await?;
-
-        let name_in_source = format!("copy to {:016x}", target_end.epoch());
-        let mut saved_position = log.position_of(name_in_source.clone()).await?;
-        let start = LogPosition::start(end.epoch(), end.offset());
-        // `source_id` tells the source from others that were copied into the same destination.
-        let (source_id, checkpoint) = match kind {
-            CopySource::Relay | CopySource::JobDatabase(_) => {
-                (end.epoch(), Checkpoint::InSource(name_in_source))
-            }
-            CopySource::Backup(hash) => {
-                let blob = format!("{}offset.{hash:016x}", Transfer::BLOBS);
-                if let Some(offset) = target.blob::<i64>(&blob).await? {
-                    saved_position = Some(saved_position.unwrap_or(start).at(offset.min(end.offset())));
-                }
-                (hash, Checkpoint::InTarget(blob))
-            }
-        };
+        let (checkpoint, saved_position) =
+            Checkpoint::open(&source, &target, kind, end, target_end.epoch()).await?;
         let is_first_copy = saved_position.is_none();
 
-        let first_offset_blob = format!("{}from.{source_id:016x}", Transfer::BLOBS);
+        // These tell the source's events and its objects from those of other sources that were copied into the same
+        // destination.
+        let log_id = match kind {
+            CopySource::Relay | CopySource::JobDatabase(_) => end.epoch(),
+            CopySource::Backup(hash) => hash,
+        };
+        let origin = match kind {
+            CopySource::Relay => end.epoch(),
+            CopySource::JobDatabase(hash) | CopySource::Backup(hash) => hash,
+        };
+
+        let first_offset_blob = format!("{}from.{log_id:016x}", Transfer::BLOBS);
         let limits = PageLimits {
             events: 2_000,
             bytes: 4 << 20,
@@ -176,10 +201,7 @@ impl StoreCopy {
             tail: LogTail::new(Arc::clone(&source.store), saved_position).with_limits(limits),
             settings_wakes: source.stream.listen().await?,
             transfer: Transfer {
-                origin: match kind {
-                    CopySource::JobDatabase(hash) => hash,
-                    CopySource::Relay | CopySource::Backup(_) => source_id,
-                },
+                origin,
                 first_offset: target.blob(&first_offset_blob).await?.unwrap_or(0),
                 source: Arc::clone(&source),
                 target: Arc::clone(&target),
@@ -190,21 +212,18 @@ impl StoreCopy {
             refused: 0,
         };
 
-        // A first copy reads only the events that the source still has, and no earlier removals. If the destination is
-        // an older copy of the same relay, it would therefore keep the events that the source has deleted since.
-        if is_first_copy
-            && target.store.stats().await?.events > 0
-            && copy.transfer.has_same_key().await? == Some(true)
-        {
-            return Err(CopyError::OtherState);
+        if is_first_copy {
+            check_destination_is_unrelated(&copy.transfer).await?;
         }
-        copy.check().await?;
+        copy.check_parts().await?;
 
         // The checks have passed, so a first copy records where it begins in both logs.
         if is_first_copy {
             target.save_blob(&first_offset_blob, &target_end.offset()).await?;
             copy.transfer.first_offset = target_end.offset();
-            copy.checkpoint.save(&copy.transfer, start, false).await?;
+            copy.checkpoint
+                .save(&copy.transfer, start_of_log(end), false)
+                .await?;
         }
 
         if kind == CopySource::Relay {
@@ -216,7 +235,7 @@ impl StoreCopy {
     }
 
     /// Fails if any part cannot be copied.
-    async fn check(&mut self) -> Result {
+    async fn check_parts(&mut self) -> Result {
         for copier in &mut self.copiers {
             copier.check(&self.transfer).await?;
         }
@@ -251,7 +270,7 @@ impl StoreCopy {
 
     /// Copies the rest of the state. Call it when the events have caught up.
     pub async fn copy_state(&mut self) -> Result {
-        self.check().await?;
+        self.check_parts().await?;
         for copier in &mut self.copiers {
             copier.after_events(&self.transfer).await?;
         }
@@ -263,21 +282,7 @@ impl StoreCopy {
         }
 
         if self.takes_apps {
-            let transfer = &self.transfer;
-            for kind in KINDS {
-                transfer
-                    .copy_objects(kind, |name| is_of_app(transfer, kind, name))
-                    .await?;
-            }
-            transfer
-                .copy_secrets(|name| !transfer.source.owns(Item::Secret(name)))
-                .await?;
-
-            // Of the applications' locks, only the fencing tokens are copied, so that they keep increasing in the
-            // destination. The name is empty because this table belongs to the whole store, and not to one object.
-            transfer
-                .copy_rows(Table::Fences, "", |name| !transfer.source.owns(Item::Lock(name)))
-                .await?;
+            copy_apps(&self.transfer).await?;
         }
         Ok(())
     }
@@ -298,7 +303,7 @@ impl StoreCopy {
     /// Returns the applications' objects that are left out. There are none if the copy takes them.
     pub async fn left_behind(&self) -> Result<Vec<LeftBehind>> {
         let mut left = Vec::new();
-        for kind in KINDS.into_iter().filter(|_| !self.takes_apps) {
+        for kind in APP_OBJECT_KINDS.into_iter().filter(|_| !self.takes_apps) {
             let mut names = self.transfer.objects(kind).await?;
             names.retain(|name| is_of_app(&self.transfer, kind, name));
             left.extend((!names.is_empty()).then_some((kind.name(), names)));
@@ -358,6 +363,34 @@ impl StoreCopy {
         }
         Ok(())
     }
+}
+
+/// A first copy reads only the events that the source still has, and no earlier removals. If the destination is an
+/// older copy of the same relay, it would therefore keep the events that the source has deleted since.
+async fn check_destination_is_unrelated(transfer: &Transfer) -> Result {
+    if transfer.target.store.stats().await?.events > 0 && transfer.has_same_key().await? == Some(true) {
+        return Err(CopyError::OtherState);
+    }
+    Ok(())
+}
+
+/// Copies the objects, secrets and locks of applications.
+async fn copy_apps(transfer: &Transfer) -> Result {
+    for kind in APP_OBJECT_KINDS {
+        transfer
+            .copy_objects(kind, |name| is_of_app(transfer, kind, name))
+            .await?;
+    }
+    transfer
+        .copy_secrets(|name| !transfer.source.owns(Item::Secret(name)))
+        .await?;
+
+    // Of the applications' locks, only the fencing tokens are copied, so that they keep increasing in the
+    // destination. The name is empty because this table belongs to the whole store, and not to one object.
+    transfer
+        .copy_rows(Table::Fences, "", |name| !transfer.source.owns(Item::Lock(name)))
+        .await?;
+    Ok(())
 }
 
 /// Returns `true` if an object belongs to an application, and not to the relay.

@@ -124,7 +124,7 @@ impl Administration {
         takes_all: bool,
     ) -> Result<Moved, CommandError> {
         let node = &*self.node;
-        crate::state::keep_limits(node).await?;
+        crate::state::record_limits(node).await?;
         let ImportedRoom { room, moderators } = self.make_room(source, id, origin).await?;
         self.index_rooms().await?;
 

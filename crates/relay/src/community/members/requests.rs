@@ -76,7 +76,7 @@ pub(super) async fn invite_for(
             let mut entries: Vec<_> = lapsed
                 .map(|old| InviteRecord::Uninvite(old.code.clone()))
                 .collect();
-            // `check` enforces the limit on a creator's invites. Replacing lapsed invites does not raise their number.
+            // `check_new` enforces the limit on a creator's invites. Replacing lapsed invites does not raise their number.
             if entries.is_empty() {
                 Invites::new(settings).check_new(&invite)?;
             }

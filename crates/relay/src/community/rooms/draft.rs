@@ -15,7 +15,7 @@ use std::{
 use esker_events::{Turn, TurnError};
 use esker_nostr::{Event, EventFields, EventId, Filter, Keys, PublicKey};
 
-use super::{Edit, Edits, Flag, Rank, Room, Rooms, Standing, state::record};
+use super::{Edit, Edits, Flag, Rank, Room, Rooms, Standing, state::sign_record};
 use crate::{
     community::lists::{SignedLists, tag},
     kinds::{PUT_USER, REMOVE_USER, ROOM_LISTS},
@@ -100,7 +100,7 @@ impl<'n> RoomDraft<'n> {
     /// Signs the next record, and applies its edits to the draft.
     fn record(&mut self, edits: Edits, lost: Option<u64>) -> Arc<Event> {
         self.last_record_number += 1;
-        let record = record(self.keys, self.last_record_number, lost, &edits, self.now);
+        let record = sign_record(self.keys, self.last_record_number, lost, &edits, self.now);
 
         for (id, edit) in edits {
             if let Edit::Erase(deleted_events) = &edit {

@@ -116,6 +116,26 @@ struct QueuedEvent {
     changes_room: bool,
 }
 
+impl QueuedEvent {
+    /// Returns the answer to the incoming event with this index. `outcomes` are those of [`RoomBatch::accepted`].
+    fn answer(&self, index: usize, event: &Event, outcomes: &[Outcome]) -> Result<Handled, HandlerError> {
+        let outcome = outcomes[self.position].clone();
+
+        // The store has refused an event whose record is already written, for example because its author has deleted
+        // it. The error rolls the turn back, and the relay handles the other events again.
+        if self.changes_room && outcome != Outcome::Stored {
+            return Err(Box::new(Refused { index, outcome }));
+        }
+        // A request to join that changes nothing is stored for the moderators, but NIP-29 demands a refusal.
+        let awaits_moderator = !self.changes_room && event.kind() == JOIN_ROOM;
+        Ok(if awaits_moderator {
+            Handled::Refused(RoomRequest::pending(event).into())
+        } else {
+            Handled::Inserted(outcome)
+        })
+    }
+}
+
 impl<'n> RoomBatch<'n> {
     async fn begin(node: &'n Node, turn: &mut Turn<'_>) -> Result<Self, HandlerError> {
         Ok(Self {
@@ -145,27 +165,9 @@ impl<'n> RoomBatch<'n> {
         let outcomes = turn.insert_verified(self.accepted.clone()).await?;
         let mut handled = Vec::with_capacity(events.len());
         for (index, decision) in decisions.into_iter().enumerate() {
-            let queued = match decision {
-                Ok(queued) => queued,
-                Err(reason) => {
-                    handled.push(Handled::Refused(reason.into()));
-                    continue;
-                }
-            };
-            let event = &events[index].event;
-            let outcome = outcomes[queued.position].clone();
-
-            // The store has refused an event whose record is already written, for example because its author has
-            // deleted it. The error rolls the turn back, and the relay handles the other events again.
-            if queued.changes_room && outcome != Outcome::Stored {
-                return Err(Box::new(Refused { index, outcome }));
-            }
-            // A request to join that changes nothing is stored for the moderators, but NIP-29 demands a refusal.
-            let awaits_moderator = !queued.changes_room && event.kind() == JOIN_ROOM;
-            handled.push(if awaits_moderator {
-                Handled::Refused(RoomRequest::pending(event).into())
-            } else {
-                Handled::Inserted(outcome)
+            handled.push(match decision {
+                Ok(queued) => queued.answer(index, &events[index].event, &outcomes)?,
+                Err(reason) => Handled::Refused(reason.into()),
             });
         }
 
@@ -179,7 +181,8 @@ impl<'n> RoomBatch<'n> {
         Ok(handled)
     }
 
-    /// Queues an event with its record and notices.
+    /// Applies an event's edits to the draft. Queues their record, the event, and then the relay's notices of who has
+    /// joined or left.
     fn accept(&mut self, event: &Arc<Event>, edits: Edits) -> QueuedEvent {
         let notices = self.draft.sign_notices(&edits, event);
         let changes_room = !edits.is_empty();
@@ -217,7 +220,7 @@ impl<'n> RoomBatch<'n> {
             return Ok(Err(PrefixedReason::error("the disk is full")));
         }
 
-        let evidence = self.evidence(event).await?;
+        let evidence = self.fetch_evidence(event).await?;
         let rules = &self.settings.rules;
         let request = RoomRequest {
             event,
@@ -250,17 +253,18 @@ impl<'n> RoomBatch<'n> {
 
     /// Returns the other events that the decision about `event` depends on, including those of this batch. Examples are
     /// the events that a moderator wants to delete, and the invite whose code a request to join presents.
-    async fn evidence(&mut self, event: &Event) -> Result<Vec<Arc<Event>>, HandlerError> {
+    async fn fetch_evidence(&mut self, event: &Event) -> Result<Vec<Arc<Event>>, HandlerError> {
         let room = room_of(event).and_then(|id| Some((id, self.draft.get(id)?)));
         let filters = room.map_or_else(Vec::new, |(id, room)| {
             evidence_filters(event, id, &room, self.draft.now)
         });
+        if filters.is_empty() {
+            return Ok(Vec::new());
+        }
 
-        // The store does not show this batch's events yet, so they are matched in memory. `take_while` skips that scan
-        // if there are no filters.
+        // The store does not show this batch's events yet, so they are matched in memory.
         let is_wanted = |fresh: &&Arc<Event>| filters.iter().any(|filter| filter.matches(&***fresh));
-        let fresh = self.accepted.iter().take_while(|_| !filters.is_empty());
-        let mut events: Vec<_> = fresh.filter(is_wanted).cloned().collect();
+        let mut events: Vec<_> = self.accepted.iter().filter(is_wanted).cloned().collect();
 
         for filter in filters {
             let stored = match self.query_cache.entry(filter) {

@@ -2,7 +2,7 @@
 //!
 //! [`evidence_filters`] names the stored events that a decision needs, and [`RoomRequest::decide`] makes the decision.
 //! Neither does I/O or reads a clock. The author needs a [`Rank`] that depends on the event's kind and the room's
-//! [`Flag`]s. An accepted event results in [`Edit`]s, or in none if it is an ordinary message.
+//! [`Flag`]s. A *control* event, whose kind is in [`ROOM_CONTROL`], results in [`Edit`]s. An ordinary message has none.
 //!
 //! `membership.rs` has the rules for joining, leaving, roles and invites, and `description.rs` those for a room's
 //! metadata, subgroups and deletion.
@@ -66,6 +66,7 @@ const DAMAGED: &str =
 /// An event for a room, with everything that the decision depends on.
 pub(crate) struct RoomRequest<'r> {
     pub(crate) event: &'r Event,
+    /// Finds a room by its id.
     pub(crate) rooms: Lookup<'r>,
     pub(crate) is_relay_admin: bool,
     /// True if an edit must say `public` to remove a room's flag `private`.
@@ -178,7 +179,16 @@ impl RoomRequest<'_> {
         }
 
         let is_control = ROOM_CONTROL.contains(&kind);
-        let age = self.now.saturating_sub(event.created_at());
+        self.check_age(is_control)?;
+        if is_control && event.json().len() > CONTROL_BYTES {
+            let detail = format!("an event that changes a group may have {CONTROL_BYTES} bytes");
+            return Err(PrefixedReason::invalid(detail));
+        }
+        Ok(id)
+    }
+
+    fn check_age(&self, is_control: bool) -> Result<(), PrefixedReason> {
+        let age = self.now.saturating_sub(self.event.created_at());
         let max_age_secs = if is_control {
             CONTROL_MAX_AGE_SECS
         } else {
@@ -196,12 +206,7 @@ impl RoomRequest<'_> {
                 duration(max_age_secs)
             )));
         }
-
-        if is_control && event.json().len() > CONTROL_BYTES {
-            let detail = format!("an event that changes a group may have {CONTROL_BYTES} bytes");
-            return Err(PrefixedReason::invalid(detail));
-        }
-        Ok(id)
+        Ok(())
     }
 
     fn author_rank(&self, room: &Room) -> Rank {
@@ -308,6 +313,14 @@ impl RoomRequest<'_> {
         Err(PrefixedReason::blocked(detail))
     }
 
+    /// Only an admin may delete another author's event if that author has a role, or if it is a notice.
+    fn may_delete(&self, room: &Room, target: &Event) -> bool {
+        let is_own = target.pubkey() == self.event.pubkey();
+        let has_role = room.rank(&target.pubkey()) > Rank::Member;
+        let is_notice = matches!(target.kind(), PUT_USER | REMOVE_USER);
+        self.author_rank(room) == Rank::Admin || is_own || !(has_role || is_notice)
+    }
+
     /// Returns the edits with which a moderator deletes events of the room.
     fn delete_events(&self, id: &str, room: &Room) -> Result<Vec<Edit>, PrefixedReason> {
         let mut edits = Vec::new();
@@ -319,14 +332,7 @@ impl RoomRequest<'_> {
             // room remembers even after its event is gone.
             let is_known = |id: EventId| room.deleted_events.contains(&id) || room.invites.contains_key(&id);
             match self.evidence.iter().find(is_target) {
-                // A moderator may not delete another author's event if that author has a role, or if it is a
-                // notice.
-                Some(target)
-                    if self.author_rank(room) < Rank::Admin
-                        && target.pubkey() != self.event.pubkey()
-                        && (room.rank(&target.pubkey()) > Rank::Member
-                            || matches!(target.kind(), PUT_USER | REMOVE_USER)) =>
-                {
+                Some(target) if !self.may_delete(room, target) => {
                     return Err(PrefixedReason::restricted(
                         "only admins may delete the events of those who have a role",
                     ));

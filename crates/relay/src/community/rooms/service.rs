@@ -38,7 +38,7 @@ pub(crate) fn services(node: &Arc<Node>) -> [Service; 3] {
 
     let audiences = Service::on_every_node("audiences", assign).prepared(async |node| {
         // A relay on a full disk or a standby must still start. The service then reports the failure.
-        let _failed = node.part::<Rooms>().assign(&node).await;
+        let _failed = node.part::<Rooms>().assign_audiences(&node).await;
         Ok(())
     });
 
@@ -66,13 +66,13 @@ async fn assign(node: Arc<Node>) -> Result<(), ServiceError> {
     let rooms = node.part::<Rooms>();
     let mut news = rooms.news.subscribe();
     let mut swaps = node.swaps();
-    while !rooms.is_active(&node.settings()) {
+    while !rooms.may_hide_events(&node.settings()) {
         tokio::select! {
             changed = news.changed() => changed?,
             changed = swaps.changed() => changed?,
         }
     }
-    Ok(rooms.assign(&node).await?)
+    Ok(rooms.assign_audiences(&node).await?)
 }
 
 /// Purges the rooms whose undo period is over, and removes the events of all purged rooms.

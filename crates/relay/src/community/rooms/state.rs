@@ -13,7 +13,7 @@
 //!
 //! - Records are applied in the order of their numbers.
 //! - A node that has heard of a record that it has not applied is *behind*. Until it has caught up,
-//!   [`Rooms::ask`] denies everything, so an outdated state never lets anybody read.
+//!   [`Rooms::test_if_current`] denies everything, so an outdated state never lets anybody read.
 
 mod following;
 
@@ -36,11 +36,13 @@ use crate::{kinds::ROOM_RECORD, node::Node, settings::Settings, tags::values};
 /// All rooms of a relay.
 #[derive(Default)]
 pub(crate) struct Rooms {
+    /// The relay's key. Only the records that it has signed count.
     pub(super) own_key: OnceLock<PublicKey>,
     /// The counts of stored events that name a room which does not exist.
     pub(super) orphans: super::orphans::Orphans,
     /// The authors of held replies.
     pub(super) held_authors: HeldAuthors,
+    /// Knows whether the store has sealed requests or any relay's records, which are hidden even without rooms.
     pub(super) reserved: ReservedEvents,
     state: RwLock<RoomsState>,
     /// True once this node has seen any record.
@@ -63,6 +65,7 @@ pub(super) struct RoomsState {
     rooms_by_member: HashMap<PublicKey, BTreeSet<String>>,
     /// The number of the last record, whether or not it is intact.
     pub(super) last_number: u64,
+    /// The last record that was intact. If the store no longer has it, a fail-over has lost records.
     last_applied: Option<AppliedRecord>,
     /// The number of the newest record that may exist. While it exceeds `last_number`, the state is behind.
     newest_heard: u64,
@@ -108,8 +111,9 @@ pub(super) fn number_of(record: &Event) -> u64 {
     number_in_tag(record, "n").unwrap_or_default()
 }
 
-/// Signs the record with this number. The record of a repair also says how many records are `lost`.
-pub(super) fn record(keys: &Keys, number: u64, lost: Option<u64>, edits: &Edits, now: i64) -> Event {
+/// Signs the record with this number. The record of a repair also says how many records were ever `lost`, all of
+/// which count as repaired from then on.
+pub(super) fn sign_record(keys: &Keys, number: u64, lost: Option<u64>, edits: &Edits, now: i64) -> Event {
     let content = serde_json::to_string(edits).expect("edits are JSON");
     let counts = [("n", Some(number)), ("lost", lost)].into_iter();
     let tags = counts.filter_map(|(name, count)| Some(vec![name.to_owned(), count?.to_string()]));
@@ -190,17 +194,17 @@ impl Rooms {
     }
 
     /// True if the store may have events that not everybody sees.
-    pub(super) fn is_active(&self, settings: &Settings) -> bool {
-        self.are_in_use(settings) || self.reserved.has_any()
+    pub(super) fn may_hide_events(&self, settings: &Settings) -> bool {
+        self.may_hide_room_events(settings) || self.reserved.has_any()
     }
 
-    /// Like `is_active`, but only for the events of rooms and for held replies.
-    pub(super) fn are_in_use(&self, settings: &Settings) -> bool {
+    /// Like `may_hide_events`, but only for the events of rooms and for held replies.
+    pub(super) fn may_hide_room_events(&self, settings: &Settings) -> bool {
         self.has_records() || settings.hides_unknown_rooms() || self.held_authors.has_any()
     }
 
     /// True if a record is lost or another relay's, so that a private room may be unknown.
-    pub(crate) fn is_doubtful(&self) -> bool {
+    pub(crate) fn may_lack_private_room(&self) -> bool {
         let health = self.health();
         health.is_foreign || health.unrepaired_records > 0
     }
@@ -232,8 +236,8 @@ impl Rooms {
     }
 
     /// Gives the stored events their audiences, unless the relay has no rooms or has done that already.
-    pub(crate) async fn assign(&self, node: &Node) -> Result<(), Error> {
-        if !self.has_assigned_audiences() && self.is_active(&node.settings()) {
+    pub(crate) async fn assign_audiences(&self, node: &Node) -> Result<(), Error> {
+        if !self.has_assigned_audiences() && self.may_hide_events(&node.settings()) {
             self.has_assigned_audiences
                 .store(audience::assign_stored(&*node.store).await?, SeqCst);
         }
@@ -263,7 +267,7 @@ impl Rooms {
 
     /// Calls `question` with a room, or with `None` if the room does not exist, and returns the result. While the state
     /// is behind, returns `false` instead.
-    pub(super) fn ask(&self, id: &str, question: impl FnOnce(Option<&Room>) -> bool) -> bool {
+    pub(super) fn test_if_current(&self, id: &str, question: impl FnOnce(Option<&Room>) -> bool) -> bool {
         let state = self.state.read();
         !state.is_behind() && question(state.rooms.get(id).map(|room| &**room))
     }
@@ -312,7 +316,6 @@ impl Rooms {
     }
 
     pub(crate) fn is_behind(&self) -> bool {
-        let state = self.state.read();
-        state.is_behind()
+        self.state.read().is_behind()
     }
 }

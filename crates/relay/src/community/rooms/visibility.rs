@@ -84,7 +84,7 @@ impl RoomVisibility {
         if id == HELD || id == SEALED {
             return viewer.keys.contains(&event.pubkey());
         }
-        self.rooms.ask(id, |room| match room {
+        self.rooms.test_if_current(id, |room| match room {
             Some(room) => {
                 rank_to_read(viewer, room, event).is_some_and(|needed| has_rank(viewer, id, room, needed))
             }
@@ -118,7 +118,7 @@ impl RoomVisibility {
         self.is_needed(viewer)
             && ids
                 .iter()
-                .all(|id| self.rooms.ask(id, |room| is_room_denied(id, room)))
+                .all(|id| self.rooms.test_if_current(id, |room| is_room_denied(id, room)))
     }
 }
 
@@ -145,11 +145,11 @@ fn rooms_asked_for(filter: &Filter) -> Option<&SortedList<Box<str>>> {
 
 impl VisibilityRule for RoomVisibility {
     fn is_active(&self, settings: &Settings) -> bool {
-        self.rooms.is_active(settings)
+        self.rooms.may_hide_events(settings)
     }
 
     fn has_rooms(&self, settings: &Settings) -> bool {
-        self.rooms.are_in_use(settings)
+        self.rooms.may_hide_room_events(settings)
     }
 
     fn changes(&self) -> watch::Receiver<()> {

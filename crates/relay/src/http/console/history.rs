@@ -193,12 +193,12 @@ async fn describe(
 /// The button for those changes of an action that the operator can undo.
 fn undo(console: &Console, action: &[&AppliedChange]) -> Markup {
     let settings = &console.settings;
-    // The operator needs the right to make the change that reverses this one, which comes first in `undoing`.
+    // The operator needs the right to make the change that reverses this one.
     let may = |record: &AppliedChange| {
         settings
             .check_permission(
                 console.by,
-                &settings.stored.history.reversed_by_undo(record).undoing()[0],
+                &settings.stored.history.reversed_by_undo(record).inverse(),
             )
             .is_ok()
     };

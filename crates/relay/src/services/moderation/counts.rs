@@ -2,7 +2,7 @@
 
 use esker_nostr::Filter;
 
-use super::{filters, target_of};
+use super::{filters_for, target_of};
 use crate::{node::Node, settings::Target};
 
 /// Counts the stored events that a ban of these targets would hide. Returns `None` if they have more than
@@ -14,7 +14,7 @@ pub(crate) async fn count(
 ) -> std::result::Result<Option<u64>, esker_events_api::Error> {
     // One event beyond `most` is enough to show that there are too many.
     let limit = most.map(|most| most + 1);
-    let all = filters(targets).map(|filter| Filter { limit, ..filter });
+    let all = filters_for(targets).map(|filter| Filter { limit, ..filter });
     let requests = all
         .clone()
         .map(|filter| filter.kinds([esker_nostr::kind::DELETION, esker_nostr::kind::VANISH]));

@@ -31,7 +31,11 @@ impl Moderation<'_> {
     ///
     /// The `timeline` tells how long the relay has run. Without it, no case expires, which is how a command
     /// calls this.
-    pub(super) async fn empty_case(&self, case: i64, timeline: Option<&Timeline>) -> Result<ReleaseCounts> {
+    pub(super) async fn empty_case_if_due(
+        &self,
+        case: i64,
+        timeline: Option<&Timeline>,
+    ) -> Result<ReleaseCounts> {
         let node = self.node;
         let mut released = ReleaseCounts::default();
         let Some(quarantine) = node.store.quarantine() else {

@@ -9,7 +9,7 @@ use esker_nostr::{Canonical, EventFields, EventId, Filter};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{Moderation, Result, SLICE, filters, restart_undo_period};
+use super::{Moderation, Result, SLICE, filters_for, restart_undo_period};
 use crate::{
     node::Node,
     services::retention::Timeline,
@@ -87,7 +87,7 @@ impl Moderation<'_> {
     pub(super) async fn hide(&self, targets: &[Target]) -> Result<MoveResult> {
         let node = self.node;
         let mut moved = MoveResult::default();
-        let mut pager = Pager::unbudgeted(Query::new(filters(targets)).with_limits(SLICE));
+        let mut pager = Pager::unbudgeted(Query::new(filters_for(targets)).with_limits(SLICE));
         while let Some(page) = pager.page(&*node.store).await? {
             let settings = node.snapshot();
             let mut by_case = BTreeMap::<i64, Vec<EventId>>::new();

@@ -118,7 +118,10 @@ async fn relay_35_hidden_events_are_deleted_by_a_purge_or_when_their_time_is_ove
 async fn relay_35_a_command_deletes_no_case_because_of_its_own_configuration() {
     let node = node_with(settings(|rules| rules.undo_days = 0), &notes(1, 2)).await;
     let (case, _) = make(&node, ban(Subject::Author, &key(1))).await;
-    Moderation::new(&node).empty_case(case, None).await.unwrap();
+    Moderation::new(&node)
+        .empty_case_if_due(case, None)
+        .await
+        .unwrap();
     assert_eq!(counts(&node).await, (0, vec![2]));
 }
 
@@ -126,17 +129,17 @@ async fn relay_35_a_command_deletes_no_case_because_of_its_own_configuration() {
 async fn relay_35_the_leader_hides_late_events_and_gives_them_the_full_time() {
     let node = node_with(settings(|_| {}), &notes(1, 1)).await;
     let (case, _) = make(&node, ban(Subject::Author, &key(1))).await;
-    let held_at = || node.settings().stored.bans[&case].held_at;
+    let quarantined_at = || node.settings().stored.bans[&case].quarantined_at;
     // One arrives while no leader runs, and one later.
     node.clock.advance(REVIEW_INTERVAL_SECS);
     node.store.insert(Arc::new(event(1, 7, 0, &[]))).await;
     let leader = tokio::spawn(moderate(Arc::clone(&node)));
     until(async || counts(&node).await == (0, vec![2])).await;
-    assert_eq!(held_at(), NOW);
+    assert_eq!(quarantined_at(), NOW);
     node.clock.advance(1);
     node.store.insert(Arc::new(event(1, 7, 1, &[]))).await;
     until(async || counts(&node).await == (0, vec![3])).await;
-    assert_eq!(held_at(), NOW + REVIEW_INTERVAL_SECS + 1);
+    assert_eq!(quarantined_at(), NOW + REVIEW_INTERVAL_SECS + 1);
     pass(&node, 7 * DAY).await;
     until(async || counts(&node).await == (0, vec![])).await;
     leader.abort();

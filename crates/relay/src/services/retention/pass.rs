@@ -76,7 +76,7 @@ impl AppliedSettings {
 impl DrasticCut {
     /// Returns the cut that a finished pruner has made, if it is drastic.
     fn made_by(pruner: &Pruner<'_>) -> Option<Self> {
-        let case = pruner.sudden.as_ref()?.by_size.case?;
+        let case = pruner.sudden_check.as_ref()?.by_size.case?;
         // A cut leaves about as many bytes as the limit, so one that is larger than the limit has removed more than
         // it has left.
         let is_drastic = Some(pruner.suddenly_cut_bytes) > pruner.settings.size_limit();
@@ -137,7 +137,7 @@ pub(super) async fn prune(node: &Node, only_count: bool) -> Result<Pruned, Error
     } else {
         DoubtfulOwners::Nobody
     };
-    pruner.sudden = Some(SuddenRemovalCheck {
+    pruner.sudden_check = Some(SuddenRemovalCheck {
         doubtful_owners,
         is_limit_doubtful: doubtful_cut.is_some(),
         earlier: earlier.clone(),

@@ -91,15 +91,17 @@ pub(super) struct Pruner<'r> {
     /// Like `settings`, but quarantined contact lists count too, because undoing a ban would bring them back.
     pub(super) restorable: Settings,
     pub(super) now: i64,
-    pub(super) only_count: bool,
+    /// True if events are only counted.
+    pub(super) is_dry_run: bool,
     /// `None` for a store without a node, where every removed event is deleted.
-    pub(super) sudden: Option<SuddenRemovalCheck<'r>>,
+    pub(super) sudden_check: Option<SuddenRemovalCheck<'r>>,
     /// In a dry run, the bytes that the rules would have freed under the size limit.
-    pub(super) freed: Usage,
+    pub(super) freed_by_rules: Usage,
     /// True if the store is still too large after the pass.
     pub(super) is_over_size_limit: bool,
     /// The extent of what the size limit has removed in this pass.
     pub(super) cut: Option<SizeCut>,
+    /// The bytes of the sudden removals by the size limit in this pass.
     pub(super) suddenly_cut_bytes: u64,
 }
 
@@ -108,7 +110,7 @@ impl<'r> Pruner<'r> {
         store: &'r dyn EventStore,
         base: &Settings,
         now: i64,
-        only_count: bool,
+        is_dry_run: bool,
     ) -> Result<Self, Error> {
         let with_members_from = async |lists: ContactLists| {
             let mut settings = base.clone();
@@ -123,15 +125,16 @@ impl<'r> Pruner<'r> {
             settings: with_members_from(ContactLists::Stored).await?,
             restorable: with_members_from(ContactLists::Restorable).await?,
             now,
-            only_count,
-            sudden: None,
-            freed: Usage::default(),
+            is_dry_run,
+            sudden_check: None,
+            freed_by_rules: Usage::default(),
             is_over_size_limit: false,
             cut: None,
             suddenly_cut_bytes: 0,
         })
     }
 
+    /// Applies each rule, and then the size limit.
     pub(super) async fn prune_all(&mut self) -> Result<Pruned, Error> {
         for (group, key) in self.missing_lists().await? {
             let key = nip19::npub(key);
@@ -146,13 +149,12 @@ impl<'r> Pruner<'r> {
         }
         pruned.by_size = self.shrink().await?;
 
-        if let Some(sudden) = &self.sudden {
-            // Record the number of events in each case, however recently that was done.
-            sudden.by_rule.finish(0).await?;
-            sudden.by_size.finish(0).await?;
-            pruned
-                .changes
-                .extend(sudden.by_rule.case.into_iter().chain(sudden.by_size.case));
+        if let Some(check) = &self.sudden_check {
+            for removal in [&check.by_rule, &check.by_size] {
+                // Record the number of events in each case, however recently that was done.
+                removal.finish(0).await?;
+                pruned.changes.extend(removal.case);
+            }
         }
         Ok(pruned)
     }
@@ -191,9 +193,10 @@ impl<'r> Pruner<'r> {
         let node_agrees = |SuddenRemovalCheck { node, .. }: &SuddenRemovalCheck<'_>| {
             rule(&node.settings(), node.clock.now()).is_some()
         };
-        rule(&self.settings, self.now).filter(|_| {
-            rule(&self.restorable, self.now).is_some() && self.sudden.as_ref().is_none_or(node_agrees)
-        })
+        let index = rule(&self.settings, self.now)?;
+        let all_agree =
+            rule(&self.restorable, self.now).is_some() && self.sudden_check.as_ref().is_none_or(node_agrees);
+        all_agree.then_some(index)
     }
 
     /// Removes the events that the rule with this index outdates, and returns their number.
@@ -202,6 +205,7 @@ impl<'r> Pruner<'r> {
             return Ok(0);
         };
 
+        // Only the stored kinds that this rule can remove are read.
         let stored = self.store.stats().await?.kinds;
         let kinds = stored.iter().map(|stats| stats.kind);
         let kinds = kinds.filter(|kind| self.settings.may_apply(index, *kind));
@@ -222,8 +226,8 @@ impl<'r> Pruner<'r> {
                         is_sudden,
                     });
                     // A dry run leaves the event stored, so note its bytes if it counts towards the size limit.
-                    if let Some(class) = SizeClass::of(&self.settings, &event).filter(|_| self.only_count) {
-                        self.freed.add(class, json.len() as u64);
+                    if let Some(class) = SizeClass::of(&self.settings, &event).filter(|_| self.is_dry_run) {
+                        self.freed_by_rules.add(class, json.len() as u64);
                     }
                 }
             }
@@ -234,11 +238,11 @@ impl<'r> Pruner<'r> {
 
     /// Returns `true` if the settings that outdate an owner's events may be a mistake.
     async fn is_doubtful(&mut self, owner: PublicKey) -> Result<bool, Error> {
-        let Some(sudden) = &mut self.sudden else {
+        let Some(check) = &mut self.sudden_check else {
             return Ok(false);
         };
 
-        let cache = match &mut sudden.doubtful_owners {
+        let cache = match &mut check.doubtful_owners {
             DoubtfulOwners::Nobody => return Ok(false),
             DoubtfulOwners::All => return Ok(true),
             DoubtfulOwners::Quarantined(cache) => cache,
@@ -259,23 +263,23 @@ impl<'r> Pruner<'r> {
 
     /// Deletes or quarantines events, and returns their number.
     pub(super) async fn remove(&mut self, cause: Cause, due: &[DueEvent]) -> Result<u64, Error> {
-        if self.only_count {
+        if self.is_dry_run {
             return Ok(due.len() as u64);
         }
 
         let mut to_quarantine = Vec::new();
         let mut aged = Vec::new();
         for &DueEvent { id, is_sudden } in due {
-            if is_sudden && self.sudden.is_some() {
+            if is_sudden && self.sudden_check.is_some() {
                 to_quarantine.push(id);
             } else {
                 aged.push(id);
             }
         }
 
-        let mut removed = match &mut self.sudden {
-            Some(sudden) if cause == Cause::Size => sudden.by_size.remove(&to_quarantine).await?,
-            Some(sudden) => sudden.by_rule.remove(&to_quarantine).await?,
+        let mut removed = match &mut self.sudden_check {
+            Some(check) if cause == Cause::Size => check.by_size.remove(&to_quarantine).await?,
+            Some(check) => check.by_rule.remove(&to_quarantine).await?,
             None => 0,
         };
 

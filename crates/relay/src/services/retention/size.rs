@@ -145,7 +145,9 @@ impl Pruner<'_> {
         };
 
         // In a dry run, the events that the rules would remove are still stored.
-        let mut usage = usage(self.store, &self.settings, limit).await?.less(self.freed);
+        let mut usage = usage(self.store, &self.settings, limit)
+            .await?
+            .less(self.freed_by_rules);
         let mut removed = 0;
         if usage.all > usage.own {
             removed += self.cut_class(SizeClass::Stranger, limit, &mut usage).await?;
@@ -170,9 +172,12 @@ impl Pruner<'_> {
         let stats = self.store.stats().await?;
 
         // If there was no earlier limit, every removal is sudden.
-        let earlier = self.sudden.as_ref().and_then(|sudden| sudden.earlier.clone());
+        let earlier = self
+            .sudden_check
+            .as_ref()
+            .and_then(|sudden| sudden.earlier.clone());
         let is_doubtful = self
-            .sudden
+            .sudden_check
             .as_ref()
             .is_some_and(|sudden| sudden.is_limit_doubtful);
         let earlier_limit = earlier
@@ -246,7 +251,7 @@ impl Pruner<'_> {
         // already counted for a rule.
         let may_go = |event: Canonical<'_>| {
             let is_spared = |settings: &Settings| settings.keeps_forever(event.kind(), event.owner());
-            let is_gone = self.only_count && self.outdating_rule(event).is_some();
+            let is_gone = self.is_dry_run && self.outdating_rule(event).is_some();
             let is_of_share = |settings| SizeClass::of(settings, &event) == Some(class);
             is_of_share(&self.settings)
                 && (class == SizeClass::Own || is_of_share(&self.restorable))

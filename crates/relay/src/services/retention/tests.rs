@@ -94,7 +94,7 @@ async fn relay_28_a_run_spares_an_author_who_joins_a_group_meanwhile() {
     let node = node_with(settings(configure), &events).await;
     let settings = node.snapshot();
     let mut pruner = Pruner::new(&*node.store, &settings, NOW, false).await.unwrap();
-    pruner.sudden = Some(SuddenRemovalCheck::of(&node));
+    pruner.sudden_check = Some(SuddenRemovalCheck::of(&node));
     node.store.insert(Arc::new(event(1, 3, 0, &[2]))).await;
     assert!(node.resolve_groups().await.unwrap() && !node.resolve_groups().await.unwrap());
     pruner.prune_all().await.unwrap();

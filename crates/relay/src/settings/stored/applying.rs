@@ -41,7 +41,7 @@ impl StoredSettings {
                 let removal = Removal {
                     cause,
                     open_since: Some(at),
-                    held_at: at,
+                    quarantined_at: at,
                 };
                 self.removals.insert_mut(number, removal);
                 self.add_removal_to_history(cause.entry(), Effect::Hide(number), at);
@@ -119,15 +119,15 @@ impl StoredSettings {
     fn apply_done(&mut self, change: i64, events: u64, at: i64) {
         // In the records of older releases, `at` is 0.
         if let Some(ban) = self.bans.get_mut(&change).filter(|_| at != 0) {
-            ban.held_at = at;
+            ban.quarantined_at = at;
         }
         if let Some(removal) = self.removals.get_mut(&change) {
-            removal.held_at = at;
+            removal.quarantined_at = at;
         }
 
         let was_pending = self.pending.remove_mut(&change);
         let was_deferred = self.deferred.remove_mut(&change);
-        // In any other case, the record only renews a ban's `held_at`.
+        // In any other case, the record only renews a ban's `quarantined_at`.
         if was_pending || self.removals.contains_key(&change) || was_deferred && events > 0 {
             self.set_event_count(change, events);
         }
@@ -238,7 +238,7 @@ impl StoredSettings {
         let ban = Ban {
             target,
             by: made.by,
-            held_at: made.at,
+            quarantined_at: made.at,
         };
         self.case_by_target.insert_mut(target, made.number);
         self.bans.insert_mut(made.number, ban);

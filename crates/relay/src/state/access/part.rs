@@ -6,8 +6,10 @@ use esker_db_api::BoxFuture;
 use esker_nostr::{Event, EventFields as _};
 
 use super::{
-    AccessRule, BLOB, INHERITED, INHERITED_REMEDY, ROOMS_OFF, ROOMS_REMEDY, RecordedAccess, add_limits,
-    has_rooms_off, inherit_access,
+    AccessRule, BLOB, RecordedAccess,
+    limits::{
+        INHERITED, INHERITED_REMEDY, ROOMS_OFF, ROOMS_REMEDY, add_limits, has_rooms_off, inherit_access,
+    },
 };
 use crate::{
     finding::{Finding, Level},

@@ -13,7 +13,7 @@ use super::{Result, begin, honour_requests, missing_events::MissingEvents, repub
 use crate::{
     node::{Carried, Node},
     settings::{AccessLimit, RetentionDecision, Target, is_withdrawal},
-    state::{AccessRule, access::expect_access},
+    state::{AccessRule, access::merge_access},
 };
 
 /// The result of a merge.
@@ -76,7 +76,7 @@ pub(crate) async fn merge(
     let node = &*restore.node;
     let mut merged = Merged {
         // This also records in the destination that it is expected to apply the source's restrictions.
-        missing_access: expect_access(source, node).await?,
+        missing_access: merge_access(source, node).await?,
         ..Merged::default()
     };
 
