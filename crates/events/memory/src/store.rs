@@ -227,24 +227,16 @@ impl EventStore for MemoryStore {
     }
 
     fn insert_together(&self, events: Vec<Arc<Event>>) -> BoxFuture<'_, Result<(), Refused>> {
-        let now = self.options.clock.now();
         let stored = self.write(move |rows, changes| {
-            // This engine cannot roll back, so it decides about all events before it changes anything.
-            let stored = rows.facts(&FactsRequest::of(&events));
-            let mut facts = BatchFacts::new(stored, &self.options);
-            let decisions: Vec<_> = events.iter().map(|event| facts.decide(event, now).0).collect();
-            let outcomes = decisions.iter().map(|decision| match decision {
-                Decision::Refuse(outcome) => outcome.clone(),
-                Decision::Broadcast => Outcome::Ephemeral,
-                Decision::Keep(_) => Outcome::Stored,
-            });
-            // This fails for the first event that would not be accepted. A duplicate counts as accepted.
-            Refused::check(&outcomes.collect::<Vec<_>>())?;
+            // This engine cannot roll back, so it changes a copy of the rows, as a write turn does.
+            let mut new_rows = rows.clone();
+            let mut new_changes = Vec::new();
+            let outcomes = self.insert_all(&mut new_rows, events, &mut new_changes);
+            // This fails for the first event that was not accepted. A duplicate counts as accepted.
+            Refused::check(&outcomes)?;
 
-            let events = self.assign_in(rows, events, &audience::PendingMoves::default(), changes);
-            for (event, decision) in events.into_iter().zip(decisions) {
-                self.apply(rows, event, decision, changes);
-            }
+            *rows = new_rows;
+            changes.append(&mut new_changes);
             Ok(())
         });
         Box::pin(async move {

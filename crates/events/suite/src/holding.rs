@@ -310,6 +310,22 @@ pub async fn store_q06_the_newest_old_versions_that_a_rule_selects_are_kept(worl
     assert_eq!(old_dates(&world, ALICE).await, Vec::from_iter(10..30));
 }
 
+pub async fn store_q06_a_group_keeps_old_versions_unless_it_is_refused(world: World) {
+    let list = |at| event(ALICE, 3, at, &[["t", "list"]], "");
+    let rule: Arc<VersionRule> = Arc::new(|_| true);
+    quarantine(&world).keep_versions(&rule);
+    world.put([&list(2)]).await;
+
+    // The group replaces a stored version, and one of its own.
+    assert_eq!(world.store.insert_together(vec![list(3), list(4)]).await, Ok(()));
+    assert_eq!(old_dates(&world, ALICE).await, [2, 3]);
+
+    // An outdated version fails the group, so neither it nor the replaced one is kept.
+    assert!(world.store.insert_together(vec![list(5), list(1)]).await.is_err());
+    assert_eq!(old_dates(&world, ALICE).await, [2, 3]);
+    world.holds([&list(4)]).await;
+}
+
 pub async fn store_q06_a_request_deletes_the_old_versions_that_it_covers(world: World) {
     let list = |at| event(ALICE, 3, at, &[["t", "list"]], "");
     let rule: Arc<VersionRule> = Arc::new(|_| true);

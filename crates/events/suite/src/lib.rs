@@ -177,6 +177,7 @@ macro_rules! all_rules {
                 store_q04_a_check_names_a_damaged_event_in_the_quarantine,
                 store_q05_expired_events_are_listed_and_can_be_held,
                 store_q06_the_newest_old_versions_that_a_rule_selects_are_kept,
+                store_q06_a_group_keeps_old_versions_unless_it_is_refused,
                 store_q06_a_request_deletes_the_old_versions_that_it_covers,
                 store_q06_the_limit_is_for_the_old_versions_of_one_address,
             ],
