@@ -32,7 +32,7 @@ use esker_nostr::{
 };
 
 pub use self::{
-    assignment::{Assignment, Moved},
+    assignment::{Assignment, FoundTargets, Moved, TargetLookup},
     backfill::assign_stored,
     half::{Half, created_at, indexed_time},
     parent_lookup::{DELETIONS, ParentLookup, PendingMoves, mentions, read},

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use esker_events_api::{
     Accepted, BoxFuture, Change, Error, Page, Query, Reason,
     admission::position,
-    audience::{Assignment, Audiences, PendingMoves, Reaches},
+    audience::{Assignment, Audiences, FoundTargets, PendingMoves, Reaches, TargetLookup},
 };
 use esker_nostr::{Event, EventFields, EventId};
 
@@ -42,16 +42,17 @@ impl MemoryStore {
 
         // The targets are the parents of the batch, and the events that it deletes. A removed target still passes on
         // its room.
-        let mut assignment = Assignment::new(&batch, lacking);
-        let targets = assignment.targets();
+        let lookup = TargetLookup::new(&batch, lacking);
+        let targets = lookup.targets();
         let all = rows.all();
         let stored: Vec<_> = all.iter().map(|(_, event)| Arc::clone(event)).collect();
         let is_missing = |id: &&EventId| stored.iter().all(|event| event.id() != **id);
         let missing: Vec<_> = targets.ids.iter().filter(is_missing).copied().collect();
-        assignment.add_targets(&stored, rows.rooms_of_removed(&missing));
-        // A reply may be hidden until its missing parent arrives. That is not needed if the parent was public and has
-        // been removed.
-        assignment.add_removed_public_targets(rows.removed_in_public(&missing));
+        let mut assignment = lookup.resolve(FoundTargets {
+            stored,
+            removed_from_rooms: rows.rooms_of_removed(&missing),
+            removed_in_public: rows.removed_in_public(&missing),
+        });
 
         let stored_where =
             |test: &dyn Fn(&Event) -> bool| all.iter().filter(|(_, event)| test(event)).cloned().collect();

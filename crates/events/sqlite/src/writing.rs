@@ -21,7 +21,7 @@ use esker_db_sqlite::{
     rusqlite::{Connection, params},
 };
 use esker_events_api::{
-    Accepted, Change, Options, Outcome, Reason,
+    Accepted, Change, Effects, Options, Outcome, Reason,
     admission::{self, Decision},
     audience::{self, Assignment, PendingMoves},
     damage::checksum,
@@ -37,7 +37,7 @@ use crate::{
     tag_index::{Memtable, rows::TagRows, segments::Segments, shards::SHARDS},
     vanishing::{UnfinishedVanish, Vanishing},
     view::newest_offset,
-    writing::{added::Added, facts::FileFacts, remove::remove, tally::Tally},
+    writing::{added::Added, facts::FileFacts, remove::Remover, tally::Tally},
 };
 
 /// The most events that one write removes, unless a single event removes more.
@@ -77,20 +77,14 @@ struct Batch {
 }
 
 impl Batch {
-    /// Adds the outcome and the effects of an event of the input.
-    fn absorb(&mut self, outcome: Outcome, result: EventResult) {
-        self.outcomes.push(outcome);
-        self.absorb_effects(result);
+    /// Adds what was written for one event.
+    fn absorb(&mut self, applied: AppliedChanges) {
+        self.changes.extend(applied.changes);
+        self.tally.absorb(applied.tally);
+        self.rows.extend(applied.rows);
     }
 
-    /// Adds effects that have no outcome, such as those of moving a stored event into a room.
-    fn absorb_effects(&mut self, result: EventResult) {
-        self.changes.extend(result.changes);
-        self.tally.absorb(result.tally);
-        self.rows.extend(result.rows);
-    }
-
-    /// Appends a later batch. `self` has only the effects of moving stored events into rooms, so it is empty if it has
+    /// Appends a later batch. `self` has only the changes from moving stored events into rooms, so it is empty if it has
     /// no changes.
     fn followed_by(mut self, later: Self) -> Self {
         if self.changes.is_empty() {
@@ -104,12 +98,24 @@ impl Batch {
     }
 }
 
-/// What one event has changed, dropped with its savepoint if the event fails.
+/// What was written for one event, or for a slice of removals. It is dropped if its savepoint rolls back.
 #[derive(Default)]
-struct EventResult {
+struct AppliedChanges {
     tally: Tally,
     changes: Vec<Change>,
+    /// The tag index rows of the event, if it was stored.
     rows: Option<TagRows>,
+}
+
+/// The state that the events of one batch share while they are inserted.
+struct BatchInsert<'b> {
+    shared: &'b SharedState,
+    added: &'b Added,
+    /// Decides whether the batch may use the pages that a nearly full file keeps in reserve.
+    priority: Priority,
+    now: i64,
+    /// Also covers the requests to vanish that this batch has stored so far.
+    vanishing: Vanishing,
 }
 
 impl SharedState {
@@ -134,33 +140,29 @@ impl SharedState {
 
         let added = Added::of(savepoint, &self.memtable)?;
         let before = newest_offset(savepoint.connection())?;
-        let mut vanishing = Vanishing::read(savepoint.connection())?;
+        let mut insert = BatchInsert {
+            shared: self,
+            added: &added,
+            priority,
+            now,
+            vanishing: Vanishing::read(savepoint.connection())?,
+        };
 
         // Give the new events their audiences. A stored event that gets one, such as a reply whose parent is in this
         // batch, is removed and stored again.
         let mut moves = Batch::default();
         let mut events = Cow::Borrowed(events);
         if added.has_audiences.get() {
-            let sql = savepoint.connection();
-            let facts = FileFacts {
-                sql,
-                segments: &Segments::read(sql, &self.memtable.segments)?,
-                secret: self.secret,
-                vanishing,
-                memtable: &self.memtable,
-                added: &added,
-                cached_version: None,
-            };
-            events = Cow::Owned(self.assign_audiences(&facts, (&events, pending_moves), now, &mut moves)?);
+            let segments = Segments::read(savepoint.connection(), &self.memtable.segments)?;
+            let facts = insert.facts(&segments);
+            events = Cow::Owned(insert.assign_audiences(&facts, &events, pending_moves, &mut moves)?);
         }
 
-        let events = &*events;
-        let together = self.insert_in_one_savepoint(savepoint, &added, events, priority, now, &mut vanishing);
-        let batch = match together {
+        let batch = match insert.in_one_savepoint(savepoint, &events) {
             Ok(batch) => batch,
             // SQLite rolled back the whole transaction.
             Err(error) if savepoint.connection().is_autocommit() => return Err(error),
-            Err(_) => self.insert_one_by_one(savepoint, &added, events, priority, now, &mut vanishing)?,
+            Err(_) => insert.one_by_one(savepoint, &events)?,
         };
 
         // Write the tally, and make space in the memtable for the new rows.
@@ -185,66 +187,8 @@ impl SharedState {
             outcomes,
             changes,
             newest,
-            is_vanishing: vanishing.any,
+            is_vanishing: insert.vanishing.any,
         })
-    }
-
-    /// Inserts all events in one savepoint, which is rolled back if any of them fails.
-    fn insert_in_one_savepoint(
-        &self,
-        savepoint: &mut Savepoint<'_>,
-        added: &Added,
-        events: &[Arc<Event>],
-        priority: Priority,
-        now: i64,
-        vanishing: &mut Vanishing,
-    ) -> Result<Batch, Error> {
-        savepoint.savepoint(|savepoint| {
-            let reserve = PageReserve::measure(savepoint)?;
-            let mut batch = Batch::default();
-            let segments = Segments::read(savepoint.connection(), &self.memtable.segments)?;
-            for event in events {
-                let mut result = EventResult::default();
-                let outcome = self.insert_event(&segments, added, event, now, vanishing, &mut result)?;
-                batch.absorb(outcome, result);
-            }
-            // This fails if the batch has taken space that is reserved for more urgent writes.
-            reserve.check(savepoint, priority)?;
-            Ok::<_, Error>(batch)
-        })
-    }
-
-    /// Inserts each event in its own savepoint, so that one that fails is rolled back alone.
-    fn insert_one_by_one(
-        &self,
-        savepoint: &mut Savepoint<'_>,
-        added: &Added,
-        events: &[Arc<Event>],
-        priority: Priority,
-        now: i64,
-        vanishing: &mut Vanishing,
-    ) -> Result<Batch, Error> {
-        let mut batch = Batch::default();
-        for event in events {
-            let inserted = savepoint.savepoint(|savepoint| {
-                let reserve = PageReserve::measure(savepoint)?;
-                let mut result = EventResult::default();
-                let segments = Segments::read(savepoint.connection(), &self.memtable.segments)?;
-                let outcome = self.insert_event(&segments, added, event, now, vanishing, &mut result)?;
-
-                // Deletions may use the reserve of a nearly full disk, because they free space.
-                let withdraws = matches!(event.kind(), kind::DELETION | kind::VANISH);
-                reserve.check(savepoint, if withdraws { Priority::Urgent } else { priority })?;
-                Ok::<_, Error>((outcome, result))
-            });
-
-            match inserted {
-                Ok((outcome, result)) => batch.absorb(outcome, result),
-                Err(error) if savepoint.connection().is_autocommit() => return Err(error),
-                Err(error) => batch.outcomes.push(Outcome::Failed(error.to_string())),
-            }
-        }
-        Ok(batch)
     }
 
     /// Flushes if `new_rows` more rows would overfill the memtable. The work is proportional to the new rows, so that
@@ -258,30 +202,75 @@ impl SharedState {
         // all shards to reach that number.
         self.flush(savepoint, SHARDS, new_rows.max(excess / SHARDS).max(1))
     }
+}
 
-    /// Decides on one event, applies the decision, and adds its effects to `result`.
+impl BatchInsert<'_> {
+    /// Inserts all events in one savepoint, which is rolled back if any of them fails.
+    fn in_one_savepoint(
+        &mut self,
+        savepoint: &mut Savepoint<'_>,
+        events: &[Arc<Event>],
+    ) -> Result<Batch, Error> {
+        savepoint.savepoint(|savepoint| {
+            let reserve = PageReserve::measure(savepoint)?;
+            let mut batch = Batch::default();
+            let segments = Segments::read(savepoint.connection(), &self.shared.memtable.segments)?;
+            for event in events {
+                let mut applied = AppliedChanges::default();
+                let outcome = self.insert_event(&segments, event, &mut applied)?;
+                batch.outcomes.push(outcome);
+                batch.absorb(applied);
+            }
+            // This fails if the batch has taken space that is reserved for more urgent writes.
+            reserve.check(savepoint, self.priority)?;
+            Ok::<_, Error>(batch)
+        })
+    }
+
+    /// Inserts each event in its own savepoint, so that one that fails is rolled back alone.
+    fn one_by_one(&mut self, savepoint: &mut Savepoint<'_>, events: &[Arc<Event>]) -> Result<Batch, Error> {
+        let mut batch = Batch::default();
+        for event in events {
+            let inserted = savepoint.savepoint(|savepoint| {
+                let reserve = PageReserve::measure(savepoint)?;
+                let mut applied = AppliedChanges::default();
+                let segments = Segments::read(savepoint.connection(), &self.shared.memtable.segments)?;
+                let outcome = self.insert_event(&segments, event, &mut applied)?;
+
+                // Deletions may use the reserve of a nearly full disk, because they free space.
+                let withdraws = matches!(event.kind(), kind::DELETION | kind::VANISH);
+                let priority = if withdraws {
+                    Priority::Urgent
+                } else {
+                    self.priority
+                };
+                reserve.check(savepoint, priority)?;
+                Ok::<_, Error>((outcome, applied))
+            });
+
+            match inserted {
+                Ok((outcome, applied)) => {
+                    batch.outcomes.push(outcome);
+                    batch.absorb(applied);
+                }
+                Err(error) if savepoint.connection().is_autocommit() => return Err(error),
+                Err(error) => batch.outcomes.push(Outcome::Failed(error.to_string())),
+            }
+        }
+        Ok(batch)
+    }
+
+    /// Decides on one event, carries out the decision, and records its changes in `applied`.
     fn insert_event(
-        &self,
+        &mut self,
         segments: &Segments<'_>,
-        added: &Added,
         event: &Arc<Event>,
-        now: i64,
-        vanishing: &mut Vanishing,
-        result: &mut EventResult,
+        applied: &mut AppliedChanges,
     ) -> Result<Outcome, Error> {
         let sql = segments.sql;
-        let mut facts = FileFacts {
-            sql,
-            segments,
-            secret: self.secret,
-            vanishing: *vanishing,
-            memtable: &self.memtable,
-            added,
-            cached_version: None,
-        };
-
-        match admission::decide(event, now, &self.options, &mut facts)? {
-            Decision::Refuse(Outcome::Replaced) if self.version_rules.keep(event) => {
+        let mut facts = self.facts(segments);
+        match admission::decide(event, self.now, &self.shared.options, &mut facts)? {
+            Decision::Refuse(Outcome::Replaced) if self.shared.version_rules.keep(event) => {
                 quarantine_rows::put_version(sql, event)?;
                 Ok(Outcome::Replaced)
             }
@@ -289,44 +278,47 @@ impl SharedState {
             // An ephemeral event goes to the observers without being stored.
             Decision::Broadcast => {
                 let event = Arc::clone(event);
-                result
+                applied
                     .changes
                     .push(Change::Accepted(Accepted { offset: None, event }));
                 Ok(Outcome::Ephemeral)
             }
             Decision::Keep(effects) => {
-                // The index finds only candidates for what the event replaces or deletes. A candidate that has vanished
-                // loses its rows in any case.
-                for seq in facts.removable(event, &effects)? {
-                    let Some(stored) = facts.event(seq)? else { continue };
-                    let reason = if vanishing.hides(sql, seq, Canonical::new(stored.json()))? {
-                        Some(Reason::Vanished)
-                    } else {
-                        effects.removal_reason(event, &stored, &self.options)
-                    };
-                    if reason == Some(Reason::Replaced) && self.version_rules.keep(&stored) {
-                        quarantine_rows::put_version(sql, &stored)?;
-                    }
-                    if let Some(reason) = reason {
-                        remove(
-                            sql,
-                            self.secret,
-                            seq,
-                            &stored,
-                            (reason, now),
-                            &mut result.tally,
-                            &mut result.changes,
-                        )?;
-                    }
-                }
-
+                self.remove_superseded(&mut facts, event, &effects, applied)?;
                 // A deletion request deletes the events that it names in the quarantine too.
                 quarantine_rows::delete_named(sql, event, &effects)?;
-                self.store_admitted(sql, added, event, effects.vanished, result)?;
-                vanishing.any |= effects.vanished.is_some();
+                self.store_admitted(sql, event, effects.vanished, applied)?;
+                self.vanishing.any |= effects.vanished.is_some();
                 Ok(Outcome::Stored)
             }
         }
+    }
+
+    /// Removes the stored events that `event` replaces or deletes.
+    fn remove_superseded(
+        &self,
+        facts: &mut FileFacts<'_>,
+        event: &Arc<Event>,
+        effects: &Effects,
+        applied: &mut AppliedChanges,
+    ) -> Result<(), Error> {
+        let sql = facts.sql;
+        // The index finds only candidates. One that has vanished loses its rows in any case.
+        for seq in facts.removable(event, effects)? {
+            let Some(stored) = facts.event(seq)? else { continue };
+            let reason = if self.vanishing.hides(sql, seq, Canonical::new(stored.json()))? {
+                Some(Reason::Vanished)
+            } else {
+                effects.removal_reason(event, &stored, &self.shared.options)
+            };
+            let Some(reason) = reason else { continue };
+
+            if reason == Reason::Replaced && self.shared.version_rules.keep(&stored) {
+                quarantine_rows::put_version(sql, &stored)?;
+            }
+            self.remover(sql).remove(seq, &stored, reason, applied)?;
+        }
+        Ok(())
     }
 
     /// Stores an admitted event, and lets the later events of this transaction find it.
@@ -334,18 +326,19 @@ impl SharedState {
     fn store_admitted(
         &self,
         sql: &Connection,
-        added: &Added,
         event: &Arc<Event>,
         vanished: Option<(PublicKey, i64)>,
-        result: &mut EventResult,
+        applied: &mut AppliedChanges,
     ) -> Result<(), Error> {
+        let added = self.added;
+        let secret = self.shared.secret;
         let seq = self.write_rows(sql, event, vanished)?;
 
         added.insert(keys::id(event.id()), seq);
         // A parent that arrives later in this transaction must find this reply, to pass on its room.
         if added.has_audiences.get() && audience::held::is_unassigned(event) {
             for (name, value) in audience::parent_references(event) {
-                added.insert(self.secret.tag(name, value), seq);
+                added.insert(secret.tag(name, value), seq);
             }
         }
         // All held replies share one key of the tag index, under which this transaction must find this one too.
@@ -353,12 +346,12 @@ impl SharedState {
             added.insert(self.held_key(), seq);
         }
 
-        result.tally.stored(event);
-        result.changes.push(Change::Accepted(Accepted {
+        applied.tally.stored(event);
+        applied.changes.push(Change::Accepted(Accepted {
             offset: Some(seq),
             event: Arc::clone(event),
         }));
-        result.rows = Some(TagRows::of(&**event, seq, self.secret, &added.indexes.borrow()));
+        applied.rows = Some(TagRows::of(&**event, seq, secret, &added.indexes.borrow()));
         Ok(())
     }
 
@@ -380,7 +373,7 @@ impl SharedState {
         ])?;
         let seq = sql.last_insert_rowid();
 
-        for row in rows::of(event, seq, self.secret, vanished.is_some()) {
+        for row in rows::of(event, seq, self.shared.secret, vanished.is_some()) {
             rows::insert(sql, &row)?;
         }
         // This record hides the owner's events up to the time `before`, until their rows are removed.
@@ -388,5 +381,25 @@ impl SharedState {
             UnfinishedVanish { owner, seq, before }.add(sql)?;
         }
         Ok(seq)
+    }
+
+    fn facts<'c>(&'c self, segments: &'c Segments<'_>) -> FileFacts<'c> {
+        FileFacts {
+            sql: segments.sql,
+            segments,
+            secret: self.shared.secret,
+            vanishing: self.vanishing,
+            memtable: &self.shared.memtable,
+            added: self.added,
+            cached_version: None,
+        }
+    }
+
+    fn remover<'c>(&self, sql: &'c Connection) -> Remover<'c> {
+        Remover {
+            sql,
+            secret: self.shared.secret,
+            now: self.now,
+        }
     }
 }

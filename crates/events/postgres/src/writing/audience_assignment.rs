@@ -8,7 +8,7 @@ use std::{borrow::BorrowMut, collections::HashSet, sync::Arc};
 use esker_db_postgres::{Error, OpenTransaction};
 use esker_events_api::{
     Reason, Targets,
-    audience::{Assignment, Moved, PendingMoves},
+    audience::{Assignment, FoundTargets, Moved, PendingMoves, TargetLookup},
     keys::id_order,
 };
 use esker_nostr::{Event, EventFields as _};
@@ -69,35 +69,9 @@ impl<T: BorrowMut<OpenTransaction> + Send> WriteTurn<'_, T> {
         events: &[Arc<Event>],
         lacking: &PendingMoves,
     ) -> Result<(Vec<Arc<Event>>, Vec<Arc<Event>>), Error> {
-        let mut assignment = Assignment::new(events, lacking);
-        let targets = assignment.targets();
-        let found: Vec<_> = self
-            .named(&targets)
-            .await?
-            .into_iter()
-            .map(|(_, event)| event)
-            .collect();
-
-        // A removed parent still passes on its room, as long as the change log remembers it.
-        let stored: HashSet<_> = found.iter().map(|event| event.id()).collect();
-        let missing = targets.ids.iter().filter(|id| !stored.contains(id));
-        let missing: Vec<_> = missing.map(|id| &id.0[..]).collect();
-        let mut removed = Vec::new();
-        if !missing.is_empty() {
-            let parameters = [(&missing as _, Type::BYTEA_ARRAY)];
-            removed = rooms(&self.transaction.borrow_mut().query(REMOVED, &parameters).await?);
-            // The batch may have replies that are to stay hidden while their parent is missing. A parent that was
-            // public when it was removed does not count as missing.
-            if assignment.needs_public_targets() {
-                let rows = self
-                    .transaction
-                    .borrow_mut()
-                    .query(REMOVED_IN_PUBLIC, &parameters)
-                    .await?;
-                assignment.add_removed_public_targets(event_ids(&rows));
-            }
-        }
-        assignment.add_targets(&found, removed);
+        let lookup = TargetLookup::new(events, lacking);
+        let found = self.find_targets(&lookup).await?;
+        let mut assignment = lookup.resolve(found);
 
         let ids = lacking.ids().to_vec();
         let addresses = Vec::new();
@@ -130,6 +104,35 @@ impl<T: BorrowMut<OpenTransaction> + Send> WriteTurn<'_, T> {
             to
         };
         Ok((moved.into_iter().map(apply).collect(), events))
+    }
+
+    /// Looks up the targets among the stored events, and the missing ones among the removals that the change log
+    /// remembers.
+    async fn find_targets(&mut self, lookup: &TargetLookup) -> Result<FoundTargets, Error> {
+        let targets = lookup.targets();
+        let named = self.named(&targets).await?;
+        let mut found = FoundTargets {
+            stored: named.into_iter().map(|(_, event)| event).collect(),
+            ..FoundTargets::default()
+        };
+
+        let stored: HashSet<_> = found.stored.iter().map(|event| event.id()).collect();
+        let missing = targets.ids.iter().filter(|id| !stored.contains(id));
+        let missing: Vec<_> = missing.map(|id| &id.0[..]).collect();
+        if !missing.is_empty() {
+            let parameters = [(&missing as _, Type::BYTEA_ARRAY)];
+            let rows = self.transaction.borrow_mut().query(REMOVED, &parameters).await?;
+            found.removed_from_rooms = rooms(&rows);
+            if lookup.needs_public_targets() {
+                let rows = self
+                    .transaction
+                    .borrow_mut()
+                    .query(REMOVED_IN_PUBLIC, &parameters)
+                    .await?;
+                found.removed_in_public = event_ids(&rows);
+            }
+        }
+        Ok(found)
     }
 
     /// Returns the stored events with these ids and addresses, each with its offset. Other events may be among them if

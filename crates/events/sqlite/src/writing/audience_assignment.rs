@@ -8,22 +8,18 @@ use std::sync::Arc;
 use esker_db_sqlite::Error;
 use esker_events_api::{
     Reason,
-    audience::{Assignment, Half, Moved, Name, PendingMoves, TAG, held::HELD},
+    audience::{Assignment, FoundTargets, Half, Moved, Name, PendingMoves, TAG, TargetLookup, held::HELD},
 };
 use esker_nostr::{Canonical, Event, EventFields as _};
 
-use super::{
-    Batch, EventResult, SharedState,
-    facts::FileFacts,
-    remove::{parse_stored, remove},
-};
+use super::{AppliedChanges, Batch, BatchInsert, facts::FileFacts, remove::parse_stored};
 use crate::audiences;
 
-impl SharedState {
+impl BatchInsert<'_> {
     /// The key under which the tag index has the held replies.
     pub(super) fn held_key(&self) -> i64 {
         let name: Box<str> = Name::Room(HELD).into();
-        self.secret.tag(TAG, &name)
+        self.shared.secret.tag(TAG, &name)
     }
 
     /// Returns `events` with their audiences, for the caller to store.
@@ -33,45 +29,16 @@ impl SharedState {
     pub(super) fn assign_audiences(
         &self,
         facts: &FileFacts<'_>,
-        (events, lacking): (&[Arc<Event>], &PendingMoves),
-        now: i64,
+        events: &[Arc<Event>],
+        lacking: &PendingMoves,
         move_results: &mut Batch,
     ) -> Result<Vec<Arc<Event>>, Error> {
-        let mut assignment = Assignment::new(events, lacking);
-        let targets = assignment.targets();
-        let mut found = Vec::new();
-        let mut missing = Vec::new();
+        let lookup = TargetLookup::new(events, lacking);
+        let found = find_targets(facts, &lookup)?;
+        let mut assignment = lookup.resolve(found);
 
-        // A public target passes on no room. It matters only if the batch has a reply that is to be held unless its
-        // parents exist.
-        let needs_public = assignment.needs_public_targets();
-        let is_needed = |audience: Option<&str>| needs_public || audience.is_some();
         // Only a public or held event can still get a room.
         let is_unassigned = |audience: Option<&str>| audience.is_none_or(|room| room == HELD);
-
-        // Look up the targets by id and by address. Only those that can affect the batch are parsed.
-        for id in targets.ids {
-            match facts.json_of(id)? {
-                Some(json) if is_needed(Canonical::new(&json).audience().as_deref()) => {
-                    found.push(Arc::new(parse_stored(json)?));
-                }
-                Some(_) => {}
-                None => missing.push(id),
-            }
-        }
-        for address in &targets.addresses {
-            found.extend(
-                read(facts, facts.at_address(address)?, is_needed)?
-                    .into_iter()
-                    .map(|(_, event)| event),
-            );
-        }
-
-        // The change log remembers the room of a removed target, or that it was public.
-        assignment.add_targets(&found, audiences::of_removed(facts.sql, &missing)?);
-        if needs_public {
-            assignment.add_removed_public_targets(audiences::removed_in_public(facts.sql, &missing)?);
-        }
 
         // Plan the moves of the events that `lacking` names.
         let named = lacking.ids().iter().filter_map(|id| facts.find(*id).transpose());
@@ -92,7 +59,7 @@ impl SharedState {
                 } else {
                     public_since
                 };
-                seqs.extend(facts.with_key(self.secret.tag(*name, value), since)?);
+                seqs.extend(facts.with_key(self.shared.secret.tag(*name, value), since)?);
             }
             assignment.plan_moves(read(facts, seqs, is_unassigned)?);
         }
@@ -100,23 +67,46 @@ impl SharedState {
         // A move is a removal and a new insert, so the event gets a new offset.
         let (moved, events) = assignment.finish();
         for Moved { offset, from, to, .. } in moved {
-            let mut done = EventResult::default();
-            let tally = &mut done.tally;
-            let changes = &mut done.changes;
-            remove(
-                facts.sql,
-                self.secret,
-                offset,
-                &from,
-                (Reason::Erased, now),
-                tally,
-                changes,
-            )?;
-            self.store_admitted(facts.sql, facts.added, &to, None, &mut done)?;
-            move_results.absorb_effects(done);
+            let mut applied = AppliedChanges::default();
+            self.remover(facts.sql)
+                .remove(offset, &from, Reason::Erased, &mut applied)?;
+            self.store_admitted(facts.sql, &to, None, &mut applied)?;
+            move_results.absorb(applied);
         }
         Ok(events)
     }
+}
+
+/// Looks up the targets by id and by address. Only those that can affect the batch are parsed.
+fn find_targets(facts: &FileFacts<'_>, lookup: &TargetLookup) -> Result<FoundTargets, Error> {
+    // A public target passes on no room. It matters only if the batch has a reply that is to be held unless its
+    // parents exist.
+    let needs_public = lookup.needs_public_targets();
+    let is_needed = |audience: Option<&str>| needs_public || audience.is_some();
+
+    let targets = lookup.targets();
+    let mut found = FoundTargets::default();
+    let mut missing = Vec::new();
+    for id in targets.ids {
+        match facts.json_of(id)? {
+            Some(json) if is_needed(Canonical::new(&json).audience().as_deref()) => {
+                found.stored.push(Arc::new(parse_stored(json)?));
+            }
+            Some(_) => {}
+            None => missing.push(id),
+        }
+    }
+    for address in &targets.addresses {
+        let versions = read(facts, facts.at_address(address)?, is_needed)?;
+        found.stored.extend(versions.into_iter().map(|(_, event)| event));
+    }
+
+    // The change log remembers the room of a removed target, or that it was public.
+    found.removed_from_rooms = audiences::of_removed(facts.sql, &missing)?;
+    if needs_public {
+        found.removed_in_public = audiences::removed_in_public(facts.sql, &missing)?;
+    }
+    Ok(found)
 }
 
 /// Reads the stored events among `seqs` whose audience passes `is_wanted`.

@@ -18,7 +18,7 @@ use crate::{
     tag_index::removed,
     vanishing::Vanishing,
     view::newest_offset,
-    writing::{SharedState, added::Added, tally::Tally},
+    writing::{AppliedChanges, SharedState, added::Added},
 };
 
 impl SharedState {
@@ -35,12 +35,18 @@ impl SharedState {
         Added::of(savepoint, &self.memtable)?;
         let sql = savepoint.connection();
         let before = newest_offset(sql)?;
-        let now = self.options.clock.now();
+        let remover = Remover {
+            sql,
+            secret: self.secret,
+            now: self.options.clock.now(),
+        };
         let vanishing = Vanishing::read(sql)?;
 
         let mut stored = 0;
-        let mut tally = Tally::default();
-        let mut changes = Vec::with_capacity(seqs.len());
+        let mut applied = AppliedChanges {
+            changes: Vec::with_capacity(seqs.len()),
+            ..AppliedChanges::default()
+        };
         for &seq in seqs {
             let Some(json) = fetch(sql, seq)? else { continue };
             let has_vanished = vanishing.hides(sql, seq, Canonical::new(&json))?;
@@ -48,58 +54,58 @@ impl SharedState {
             let reason = if has_vanished { Reason::Vanished } else { reason };
 
             let event = parse_stored(json)?;
-            remove(
-                sql,
-                self.secret,
-                seq,
-                &event,
-                (reason, now),
-                &mut tally,
-                &mut changes,
-            )?;
+            remover.remove(seq, &event, reason, &mut applied)?;
         }
 
-        tally.write(sql)?;
+        applied.tally.write(sql)?;
         let memtable = Arc::clone(&self.memtable);
         let newest = newest_offset(sql)?;
         // Removals use up offsets, so the memtable must advance although it gets no rows.
         savepoint.after_commit(move || memtable.add_committed(before, newest, &[]));
-        Ok((stored, changes))
+        Ok((stored, applied.changes))
     }
 }
 
-/// Removes the stored event at the offset `seq`, and records that in the change log. It adds the removal to
-/// `changes`, for the observers, and to `tally`, for the statistics.
-pub(crate) fn remove(
-    sql: &Connection,
-    secret: Secret,
-    seq: i64,
-    event: &Event,
-    (reason, now): (Reason, i64),
-    tally: &mut Tally,
-    changes: &mut Vec<Change>,
-) -> Result<(), Error> {
-    sql.prepare_cached("DELETE FROM esker_events WHERE seq = ?1")?
-        .execute([seq])?;
-    // Delete the event's index rows. A request to vanish (NIP-62) has an extra row if it was honoured, and the last
-    // argument includes that row. Deleting a missing row is harmless.
-    for row in rows::of(event, seq, secret, event.kind() == kind::VANISH) {
-        rows::delete(sql, &row)?;
-    }
-    // The tag index keeps its rows until a later merge, so the event is only marked as removed there.
-    removed::set(sql, seq, true)?;
-    tally.removed(event);
+/// Removes events in one write.
+pub(super) struct Remover<'c> {
+    pub(super) sql: &'c Connection,
+    pub(super) secret: Secret,
+    /// The time that the change log records for the removals.
+    pub(super) now: i64,
+}
 
-    // The log keeps the event's room, because replies belong to the room of their parent, even if they arrive after its
-    // removal.
-    let room = audience::remembered(event);
-    changes.push(Change::Removed(Removal {
-        offset: add_removal(sql, (event.id(), room), audience::is_public(event), reason, now)?,
-        id: event.id(),
-        reason,
-        event: Some(event.json().clone()),
-    }));
-    Ok(())
+impl Remover<'_> {
+    /// Removes the stored event at the offset `seq`, and records that in the change log and in `applied`.
+    pub(super) fn remove(
+        &self,
+        seq: i64,
+        event: &Event,
+        reason: Reason,
+        applied: &mut AppliedChanges,
+    ) -> Result<(), Error> {
+        let Self { sql, secret, now } = *self;
+        sql.prepare_cached("DELETE FROM esker_events WHERE seq = ?1")?
+            .execute([seq])?;
+        // Delete the event's index rows. A request to vanish (NIP-62) has an extra row if it was honoured, and the last
+        // argument includes that row. Deleting a missing row is harmless.
+        for row in rows::of(event, seq, secret, event.kind() == kind::VANISH) {
+            rows::delete(sql, &row)?;
+        }
+        // The tag index keeps its rows until a later merge, so the event is only marked as removed there.
+        removed::set(sql, seq, true)?;
+        applied.tally.removed(event);
+
+        // The log keeps the event's room, because replies belong to the room of their parent, even if they arrive after its
+        // removal.
+        let room = audience::remembered(event);
+        applied.changes.push(Change::Removed(Removal {
+            offset: add_removal(sql, (event.id(), room), audience::is_public(event), reason, now)?,
+            id: event.id(),
+            reason,
+            event: Some(event.json().clone()),
+        }));
+        Ok(())
+    }
 }
 
 /// The JSON of a stored event, if it is stored and intact.
