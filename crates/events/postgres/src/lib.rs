@@ -31,10 +31,11 @@
 //! - `candidates.rs` runs the scans of all filters, in the cached heads or on the server.
 //! - `plan.rs` chooses a filter's *plan*: the index scans that together find all its matches. `index_scan.rs` writes
 //!   them in SQL. A *path* is the range of an index under one author, tag or id and one kind.
+//! - `read_size.rs` adapts the number of candidates in a round to the share that matches.
 //! - `source.rs` sends the statements to the primary, to a replica or to a write's own transaction.
 //! - `store_version.rs` asks for the newest offset, which validates the caches and the replicas.
 //! - `head_loader.rs` reads missing heads with the SQL of `head_statements.rs`, and `texts.rs` missing texts.
-//! - `counting.rs` and `index_only.rs` read index rows alone.
+//! - `counting.rs` and `index_only.rs` read index rows alone, if `single_scan.rs` finds a scan for that.
 
 mod audiences;
 mod change_log;

@@ -26,6 +26,8 @@ mod index_scan;
 mod plan;
 #[cfg(test)]
 mod query_plans;
+mod read_size;
+mod single_scan;
 mod source;
 mod store_version;
 mod texts;
@@ -41,9 +43,12 @@ use esker_events_api::{
     keys::Key,
     recent::Stored,
 };
-use esker_nostr::{Canonical, EventFields, Filter};
+use esker_nostr::{Canonical, EventFields};
 
-use self::candidates::Candidates;
+use self::{
+    candidates::Candidates,
+    read_size::{ReadSize, RoundFeedback},
+};
 pub(crate) use self::{
     index_only::OutlineProgress,
     source::Source,
@@ -80,8 +85,7 @@ pub(crate) struct Round {
     pub(crate) more: bool,
 }
 
-/// Executes one query round by round, and adapts the size of its statements to the share of candidates that
-/// match.
+/// Executes one query round by round.
 pub(crate) struct QueryExecutor<'w> {
     /// The cursor: the position that was reached, and the number of events that each filter may still return.
     pub(crate) progress: Progress,
@@ -90,48 +94,26 @@ pub(crate) struct QueryExecutor<'w> {
     shared: &'w SharedState,
     /// Events that expire at this time or before are hidden.
     expired_by: Option<i64>,
-    /// The candidates to read for each event that is wanted. It grows while few of them match.
-    overfetch: usize,
-    /// The candidates to read on top of the wanted number: 0 in the first round, and then `SPARE_CANDIDATES`.
-    spare: usize,
-    /// Multiplies the limits further, without a bound. It grows while so many candidates share one sort key
-    /// that a round cannot get past them.
-    tie_factor: usize,
+    read_size: ReadSize,
     /// True until a round returns too few events. Until then, filters with many authors use
-    /// a [feed scan](index_scan::IndexScan::feed).
+    /// a [feed scan](index_scan::IndexScan::feed), which picks their events out of the newest ones of all authors.
     tries_feed_scan: bool,
     /// True until the head cache fails to serve this query.
     uses_heads: bool,
 }
 
-/// The most candidates that a statement finds for a filter, unless they all share a sort key.
-const MAX_CANDIDATES: usize = 2048;
-/// A later round reads this many extra candidates. Otherwise a few that do not match would cause yet another round.
-const SPARE_CANDIDATES: usize = 8;
-/// The most bytes of JSON that a round asks for.
-const MAX_BYTES: usize = 4 << 20;
 /// A query for the newest offset, without the `SELECT` that `Source::select` adds.
 const NEWEST_OFFSET: &str = "last_offset FROM {schema}.event_log";
 
 impl<'w> QueryExecutor<'w> {
     /// Creates an executor that continues the query from `progress`.
     pub(crate) fn new(shared: &'w SharedState, progress: Progress, expired_by: Option<i64>) -> Self {
-        // A scan by author or tag without kinds is expensive to repeat. It also finds events of private kinds, which a
-        // reader sees only as their author or recipient. So such a query starts with twice the candidates.
-        let meets_private_kinds = |filter: &Filter| {
-            filter.kinds.is_none()
-                && filter.reader.is_some()
-                && (filter.authors.is_some() || !filter.tags.is_empty())
-        };
-
         Self {
-            overfetch: 1 + usize::from(progress.filters.iter().any(meets_private_kinds)),
+            read_size: ReadSize::first(&progress.filters),
             progress,
             reach: Reaches::default(),
             shared,
             expired_by,
-            spare: 0,
-            tie_factor: 1,
             tries_feed_scan: true,
             // A head is validated by the store's generation, which a standby server cannot read.
             uses_heads: shared.uses_heads && !shared.database.is_standby(),
@@ -170,21 +152,17 @@ impl<'w> QueryExecutor<'w> {
         let is_complete = self.take_matches(&candidates, texts, wanted, &mut round.events);
         round.more = !is_complete;
 
-        // If fewer than half of the candidates were returned, read more next time. A feed scan that stops early leaves
-        // candidates for the next round, which says nothing about how many of them match.
-        if round.events.len() * 2 < fetched && !candidates.used_feed_scan {
-            self.overfetch = self.overfetch.saturating_mul(4).min(MAX_CANDIDATES);
-        }
-        self.spare = SPARE_CANDIDATES;
-
-        // A round that has not moved the cursor is stuck among candidates with one sort key, and needs higher limits.
-        // While feed scans are tried, the limits stay, because the next round scans by author instead.
+        // A feed scan that stops early leaves candidates for the next round, which says nothing about how many of them
+        // match.
+        let has_few_matches = round.events.len() * 2 < fetched && !candidates.used_feed_scan;
+        // A round that has not moved the cursor is stuck among candidates with one sort key. That does not hold
+        // while feed scans are tried, because the next round scans by author instead.
         let is_stuck = round.more && self.progress.after == cursor_before && !self.tries_feed_scan;
-        self.tie_factor = if is_stuck {
-            self.tie_factor.saturating_mul(8)
-        } else {
-            1
-        };
+        self.read_size.adapt(RoundFeedback {
+            has_few_matches,
+            is_stuck,
+        });
+
         if round.more && round.events.len() < wanted.events {
             self.tries_feed_scan = false;
         }
@@ -198,17 +176,6 @@ impl<'w> QueryExecutor<'w> {
         halves
     }
 
-    /// Scales a number of candidates or bytes by `overfetch`, up to `most`, and then by `tie_factor`.
-    fn scaled(&self, number: usize, most: usize) -> usize {
-        let number = number.saturating_mul(self.overfetch).clamp(1, most);
-        number.saturating_mul(self.tie_factor)
-    }
-
-    /// The candidates to read for this many events. The last one only shows whether the result continues.
-    fn candidate_limit(&self, events: usize) -> usize {
-        self.scaled(events.saturating_add(self.spare), MAX_CANDIDATES) + 1
-    }
-
     /// Fetches the JSON of the first candidates, within the round's limits. An event that was removed
     /// meanwhile is `None`.
     async fn fetch_texts(
@@ -217,8 +184,8 @@ impl<'w> QueryExecutor<'w> {
         keys: &[Key],
         wanted: RoundLimits,
     ) -> Result<Vec<Option<Stored>>, Error> {
-        let keys = &keys[..keys.len().min(self.candidate_limit(wanted.events))];
-        texts::of(self.shared, source, keys, self.scaled(wanted.bytes, MAX_BYTES)).await
+        let keys = &keys[..keys.len().min(self.read_size.candidates(wanted.events))];
+        texts::of(self.shared, source, keys, self.read_size.bytes(wanted.bytes)).await
     }
 
     /// Appends the matching candidates to `events`, in order, and advances the progress. `texts` has the JSON of the
@@ -239,6 +206,8 @@ impl<'w> QueryExecutor<'w> {
         let as_of = *self.progress.as_of.get_or_insert(*newest_offset);
         let first_unfetched = keys.get(texts.len());
         let mut texts = texts.into_iter();
+        // The filters that may still return events. `stopped_at` has the sort key from which on a filter's scans may
+        // have missed candidates.
         let mut unfinished: Vec<usize> = (0..stopped_at.len())
             .filter(|filter| stopped_at[*filter].is_some())
             .collect();
@@ -260,17 +229,7 @@ impl<'w> QueryExecutor<'w> {
             // Once the group is finished, the cursor moves to the last position that its sort key can stand for, even
             // if none of its events has matched.
             let group_end = group[0].position();
-            let mut group: Vec<(Key, Stored)> = group
-                .iter()
-                .zip(texts.by_ref())
-                .filter_map(|(key, stored)| Some((*key, stored?)))
-                .filter(|(key, stored)| self.is_visible(*key, stored, as_of))
-                .collect();
-            if group.len() > 1 {
-                group.sort_by_key(|(_, stored)| Canonical::new(&stored.json).id());
-            }
-
-            for (key, Stored { json, .. }) in group {
+            for (key, Stored { json, .. }) in self.visible_by_id(group, &mut texts, as_of) {
                 let event = Canonical::new(&json);
                 let is_matching = |filter: &usize| self.progress.filters[*filter].matches(&event);
                 let matching: Vec<usize> = unfinished.iter().copied().filter(is_matching).collect();
@@ -297,6 +256,25 @@ impl<'w> QueryExecutor<'w> {
         unfinished
             .iter()
             .all(|filter| stopped_at[*filter] == Some(EXHAUSTED))
+    }
+
+    /// Takes the texts of a group of candidates with one sort key. Returns its visible events, ordered by whole ids.
+    fn visible_by_id(
+        &self,
+        group: &[Key],
+        texts: &mut impl Iterator<Item = Option<Stored>>,
+        as_of: i64,
+    ) -> Vec<(Key, Stored)> {
+        let mut visible: Vec<(Key, Stored)> = group
+            .iter()
+            .zip(texts)
+            .filter_map(|(key, stored)| Some((*key, stored?)))
+            .filter(|(key, stored)| self.is_visible(*key, stored, as_of))
+            .collect();
+        if visible.len() > 1 {
+            visible.sort_by_key(|(_, stored)| Canonical::new(&stored.json).id());
+        }
+        visible
     }
 
     /// Returns `true` unless the event was stored after the query began, or is hidden as expired.

@@ -134,7 +134,7 @@ impl QueryExecutor<'_> {
             };
 
             let remaining = usize::try_from(self.progress.remaining[filter_index]).unwrap_or(usize::MAX);
-            let limit = self.candidate_limit(wanted.events.min(remaining));
+            let limit = self.read_size.candidates(wanted.events.min(remaining));
 
             for &half in self.halves(filter_index) {
                 let Some(range) = range.within(half) else { continue };

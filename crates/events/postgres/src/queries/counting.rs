@@ -8,7 +8,7 @@ use esker_events_api::audience::Half;
 
 use super::{
     QueryExecutor, Source,
-    index_only::{MAX_EXPIRED, RestrictedKinds, SingleScan, marks},
+    single_scan::{MAX_EXPIRED, RestrictedKinds, SingleScan, marks},
 };
 use crate::{log::only_row, parameters::Parameters};
 

@@ -5,30 +5,27 @@
 //! event of an unproven row is fetched and compared with the filter. For example, the row of a *private* kind is
 //! unproven, because only the event's author and recipients may see it.
 //!
+//! One statement reads the next rows of the query's [`SingleScan`]. The cursor then moves over them, and the events of
+//! the unproven ones are fetched in batches.
+//!
 //! Only whole ids can order two events with the same [sort key](crate::heads::SortKey), so this file stops before such
 //! a pair, and leaves it to an ordinary query, which reads whole events.
 
 use esker_db_postgres::Error;
-use esker_events_api::{
-    Outline,
-    audience::{Half, Reach},
-    keys::{self, Key, Secret},
-};
-use esker_nostr::{Canonical, Filter, PublicKey};
+use esker_events_api::{Outline, audience::Half, keys::Key};
+use esker_nostr::{Canonical, PublicKey};
 use tokio_postgres::Row;
 
 use super::{
     QueryExecutor, RoundLimits, Source,
-    index_scan::{IndexScan, Range},
-    plan::plans,
+    index_scan::IndexScan,
+    single_scan::{MAX_EXPIRED, RestrictedKinds, SingleScan, marks},
     source::read_keys,
 };
-use crate::{parameters::Parameters, rows};
+use crate::parameters::Parameters;
 
-/// The most expired events whose offsets a statement lists, to hide their rows. While more await their periodic
-/// removal, queries read whole events instead.
-pub(super) const MAX_EXPIRED: usize = 10_000;
-
+/// The most index rows for one part of a result.
+const MAX_ROWS: usize = 1 << 20;
 /// The most statements with which one part of a result fetches events.
 const MAX_READS: usize = 16;
 
@@ -37,14 +34,6 @@ const MAX_READS: usize = 16;
 const ID_REST: &str = "FROM 24 FOR 48";
 /// The same for the author's 32 bytes.
 const AUTHOR: &str = "FROM 84 FOR 64";
-
-/// The one index scan that serves the rest of a query.
-pub(super) struct SingleScan<'q> {
-    pub(super) filter: &'q Filter,
-    pub(super) half: Half,
-    pub(super) range: Range,
-    pub(super) scan: IndexScan,
-}
 
 /// How a part of an outline has ended.
 pub(crate) enum OutlineProgress {
@@ -55,26 +44,6 @@ pub(crate) enum OutlineProgress {
     NeedsWholeEvents,
 }
 
-/// The kinds whose rows prove nothing to a filter's reader.
-pub(super) struct RestrictedKinds<'f> {
-    /// The reader may see only some of their events.
-    pub(super) private: &'f [u16],
-    /// The reader sees none of their events.
-    pub(super) unseen: &'f [u16],
-}
-
-impl<'f> RestrictedKinds<'f> {
-    /// A reader without public keys sees no private event. Without a reader, none is private.
-    pub(super) fn of(filter: &'f Filter) -> Self {
-        let (private, unseen): (&[u16], &[u16]) = match &filter.reader {
-            Some(reader) if reader.keys.is_empty() => (&reader.private_kinds, &reader.private_kinds),
-            Some(reader) => (&reader.private_kinds, &[]),
-            None => (&[], &[]),
-        };
-        Self { private, unseen }
-    }
-}
-
 struct ScannedRow {
     key: Key,
     /// The bytes that the outline needs besides the key: the rest of the id, the author, or none. `None` for an
@@ -82,7 +51,7 @@ struct ScannedRow {
     proof: Option<Vec<u8>>,
 }
 
-/// The result of the statement in [`QueryExecutor::read_index_rows`].
+/// The single row that [`ScanResult::select`] returns.
 struct ScanResult {
     newest_offset: i64,
     expired_offsets: Vec<i64>,
@@ -93,6 +62,37 @@ struct ScanResult {
 }
 
 impl ScanResult {
+    /// Builds the statement for `Source::select`, which adds `SELECT` and column 0:
+    ///
+    /// ```text
+    /// SELECT .., newest offset, expired offsets,                       -- columns 1 and 2
+    ///        times, id orders, offsets, proofs, ends early,            -- 3 to 7: `k`, the rows as parallel arrays
+    ///        has audiences                                             -- 8
+    /// FROM event_log l CROSS JOIN (SELECT array_agg(..), .. FROM (scan) w) k
+    /// ```
+    ///
+    /// `scan` comes from [`IndexScan::proofs`]. The proof of a row is null unless the scan has set its `is_match`, and
+    /// its kind is not among `private_kinds`.
+    fn select(
+        executor: &QueryExecutor<'_>,
+        outline: &Outline,
+        scan: &str,
+        private_kinds: &[u16],
+        parameters: &mut Parameters<'_>,
+    ) -> String {
+        let private = parameters.kinds(private_kinds.iter().copied());
+        let proof = proof_expression(outline);
+        let expired = executor.select_expired(parameters);
+        format!(
+            "l.last_offset, ARRAY ({expired}), k.*, l.has_audiences \
+             FROM {{schema}}.event_log l CROSS JOIN (\
+             SELECT array_agg(time), array_agg(id_order), array_agg(seq), \
+             array_agg(CASE WHEN is_match AND kind <> ALL ({private}) THEN {proof} END), \
+             bool_or(ends_early) IS TRUE \
+             FROM ({scan}) w) k"
+        )
+    }
+
     fn read(row: &Row) -> Self {
         let proofs = row.get::<_, Option<Vec<Option<Vec<u8>>>>>(6).unwrap_or_default();
         Self {
@@ -190,47 +190,6 @@ impl QueryExecutor<'_> {
         })
     }
 
-    /// Returns the one scan that serves the rest of the query. Returns `None` if it takes several, or if the
-    /// filter or the cursor needs whole events.
-    pub(super) fn single_scan(&self) -> Option<SingleScan<'_>> {
-        let mut open = (0..self.progress.filters.len()).filter(|index| self.progress.is_open(*index));
-
-        // The first filter must be the only one that may still return events.
-        let (Some(0), None) = (open.next(), open.next()) else {
-            return None;
-        };
-        let filter = &self.progress.filters[0];
-        let &[half] = self.halves(0) else {
-            return None;
-        };
-
-        // A reader who sees only some rooms needs a further tag condition, which one scan cannot prove.
-        if Reach::at(&self.reach, 0).narrowed(filter, half).is_some() {
-            return None;
-        }
-
-        // The cursor must lie between two sort keys, which means at the last position that its own sort key can stand
-        // for. Otherwise only whole ids could tell which events with that sort key were returned already.
-        let after = self.progress.after;
-        let is_between = after.is_none_or(|after| Key::after(after).position() == after);
-        let range = Range::after(after, filter.since, filter.until).filter(|_| is_between)?;
-        Some(SingleScan {
-            filter,
-            half,
-            range: range.within(half)?,
-            scan: covering_scan(filter, self.shared.secret)?,
-        })
-    }
-
-    /// A query for the offsets of expired events. It returns at most [`MAX_EXPIRED`] plus one, and the extra offset
-    /// shows that the list is incomplete. Without `expired_by`, the time is `NULL`, which selects no event.
-    pub(super) fn select_expired(&self, parameters: &mut Parameters<'_>) -> String {
-        let now = self
-            .expired_by
-            .map_or_else(|| "NULL".to_owned(), |now| parameters.bigint(now));
-        format!("SELECT seq FROM {{schema}}.events WHERE expires <= {now} LIMIT {MAX_EXPIRED} + 1")
-    }
-
     /// Reads the next rows of the [only scan](Self::single_scan). Returns `None` if the caller must read whole events
     /// instead.
     async fn read_index_rows(
@@ -252,29 +211,15 @@ impl QueryExecutor<'_> {
         let remaining = usize::try_from(self.progress.remaining[0]).unwrap_or(usize::MAX);
 
         // One extra row makes up for the last one, which is dropped if the limit cuts the scan.
-        let limit = most.min(remaining).clamp(1, 1 << 20) + 1;
+        let limit = most.min(remaining).clamp(1, MAX_ROWS) + 1;
         let mut parameters = Parameters::default();
         let RestrictedKinds { private, unseen } = RestrictedKinds::of(filter);
-        let Some(proofs) = scan.proofs(
-            range,
-            limit,
-            marks(filter, self.shared.secret),
-            unseen,
-            &mut parameters,
-        ) else {
+        let author_marks = marks(filter, self.shared.secret);
+        let Some(scan_sql) = scan.proofs(range, limit, author_marks, unseen, &mut parameters) else {
             return Ok(None);
         };
 
-        let private = parameters.kinds(private.iter().copied());
-        let proof = proof_expression(outline);
-        let expired = self.select_expired(&mut parameters);
-
-        let sql = format!(
-            "l.last_offset, ARRAY ({expired}), k.*, l.has_audiences \
-             FROM {{schema}}.event_log l CROSS JOIN (SELECT array_agg(time), array_agg(id_order), array_agg(seq), \
-             array_agg(CASE WHEN is_match AND kind <> ALL ({private}) THEN {proof} END), bool_or(ends_early) IS TRUE FROM ({proofs}) w) k"
-        );
-
+        let sql = ScanResult::select(self, outline, &scan_sql, private, &mut parameters);
         let found = source.select(&sql, &parameters).await?;
         let found = ScanResult::read(crate::log::only_row(&found)?);
         self.shared.note_audiences(found.has_audiences);
@@ -290,7 +235,7 @@ impl QueryExecutor<'_> {
         expired_offsets.sort_unstable();
         let mut rows = found.rows;
 
-        // A scan of lists ignores the limit, and returns all its rows.
+        // The index of lists is unordered, so a scan of it ignores the limit, and returns all its rows.
         let is_cut = rows.len() >= limit && !matches!(scan, IndexScan::Lists(..));
         let more = sort_and_drop_uncertain(&mut rows, is_cut) || found.ends_early;
 
@@ -304,48 +249,17 @@ impl QueryExecutor<'_> {
     }
 }
 
-/// Returns the one scan that covers all conditions of a filter. The filter may have authors or one tag condition, but
-/// not both, besides kinds and times.
-fn covering_scan(filter: &Filter, secret: Secret) -> Option<IndexScan> {
-    let conditions = usize::from(filter.authors.is_some()) + filter.tags.len();
-
-    // Replaceable events match an empty `#d` without having a row for it.
-    let has_empty_d = filter
-        .tags
-        .iter()
-        .any(|tag| tag.name == 'd' && tag.values.iter().any(|value| value.is_empty()));
-    if conditions > 1 || has_empty_d || !filter.tags_all.is_empty() || filter.long_names().next().is_some() {
-        return None;
-    }
-
-    // There must be exactly one plan, with exactly one scan.
-    let [plan] = <[_; 1]>::try_from(plans(filter, secret)).ok()?;
-    let [scan] = <[_; 1]>::try_from(plan).ok()?;
-    // An index-only scan of lists reads all rows of the tag, so an ordinary query serves a limit faster.
-    (filter.limit.is_none() || !matches!(scan, IndexScan::Lists(..))).then_some(scan)
-}
-
-/// Returns the values with which a scan proves a row's author: each author's index value XOR that author's mark.
-///
-/// The index value is only the first 64 bits of the public key, which two authors can share.
-pub(super) fn marks(filter: &Filter, secret: Secret) -> Vec<i64> {
-    let authors = filter.authors.iter().flat_map(|authors| authors.iter());
-    authors
-        .map(|author| keys::author(*author) ^ i64::from(rows::mark(*author, secret)))
-        .collect()
-}
-
-/// An SQL expression for the bytes of the proof of a row `w`. They come from the index row if it has them, and
-/// otherwise from the hex digits in the event's JSON.
+/// An SQL expression for the [`proof`](ScannedRow::proof) of a row `w`. It is the scan's column `id_rest` or `pubkey`.
+/// If the index lacks that column, a subquery decodes the same bytes from the hex digits in the event's JSON.
 fn proof_expression(outline: &Outline) -> String {
-    let field = |range_in_json: &str| {
+    let from_json = |range_in_json: &str| {
         format!(
             "(SELECT decode(encode(substring(e.json {range_in_json}), 'escape'), 'hex') FROM {{schema}}.events e WHERE e.seq = w.seq)"
         )
     };
     match (&outline.positions, &outline.authors) {
-        (Some(_), _) => format!("coalesce(id_rest, {})", field(ID_REST)),
-        (_, Some(_)) => format!("coalesce(pubkey, {})", field(AUTHOR)),
+        (Some(_), _) => format!("coalesce(id_rest, {})", from_json(ID_REST)),
+        (_, Some(_)) => format!("coalesce(pubkey, {})", from_json(AUTHOR)),
         _ => "''::bytea".to_owned(),
     }
 }
@@ -358,10 +272,10 @@ fn sort_and_drop_uncertain(rows: &mut Vec<ScannedRow>, is_cut: bool) -> bool {
     rows.sort_unstable_by_key(|row| std::cmp::Reverse(row.key));
     rows.dedup_by_key(|row| row.key);
 
-    let shared = rows
+    let first_tie = rows
         .windows(2)
         .position(|pair| pair[0].key.same_sort_key(pair[1].key));
-    let end = shared.or(is_cut.then(|| rows.len() - 1));
+    let end = first_tie.or(is_cut.then(|| rows.len() - 1));
     end.inspect(|end| rows.truncate(*end)).is_some()
 }
 
