@@ -217,7 +217,8 @@ impl Weighter<(HeadIndex, i64), HeadsByKind> for HeadWeighter {
 pub(crate) struct HeadCache {
     /// The heads of each index and value. Outdated ones stay until they are replaced or evicted.
     entries: Cache<(HeadIndex, i64), HeadsByKind, HeadWeighter>,
-    /// `None` until a query needs heads, and after a gap in the changes.
+    /// What the change log has shown up to the version `to`: for each path the offset of its last new event, and for
+    /// each event that of its removal. `None` until a query needs heads, and after a gap in the changes.
     invalidations: RwLock<Option<Invalidations>>,
     /// The size of each hash table in `invalidations`.
     buckets: usize,
@@ -310,6 +311,7 @@ impl HeadCache {
             .as_ref()
             .filter(|log| log.to.includes(then) && found.iter().all(Result::is_ok))?;
 
+        // The offsets of the last insert on each path, and of the last removal of each found event.
         let added = requests.iter().flat_map(|request| log.last_added(request));
         let removed = found
             .iter()

@@ -1,6 +1,9 @@
 //! Stores the [sums of ids](esker_events_api::sums) in `event_sums`, with one row for each span (STORE-N02).
 //! `reconciliation.rs` answers from them.
 //!
+//! A *span* is a range of consecutive events, ordered by time and id. Its row has the range's start, and the count and
+//! the sum of the ids of its events. A second count and sum cover only the [`PRIVATE`] kinds among them.
+//!
 //! The statement that writes a batch also adds its changes to the sums, and returns the spans that have become too
 //! large. The next write splits them. To split or check a span, its sums are computed again from its events.
 //!
@@ -73,7 +76,13 @@ impl SpanBounds {
 
 /// Builds the part of a statement that adds `changes` to the sums, and returns the changed spans.
 ///
-/// Each change `c` goes to the last span `r` that starts at or before it. Returns `None` without changes.
+/// ```text
+/// UPDATE event_sums s SET each count and total += that of c
+/// FROM (the changes, summed by the last span r that starts at or before each) c
+/// WHERE s is that span
+/// ```
+///
+/// Returns `None` without changes.
 pub(crate) fn update(changes: &SumChanges, parameters: &mut Parameters<'_>) -> Option<String> {
     let changes: Vec<_> = changes.iter().collect();
     (!changes.is_empty()).then(|| {
@@ -273,7 +282,7 @@ async fn read_events(
     transaction: &mut OpenTransaction,
     ranges: &[SpanBounds],
 ) -> Result<Vec<SpanEvents>, Error> {
-    // An `id_order` is the bitwise complement of an id prefix.
+    // These are `$1` to `$4`, in this order. An `id_order` is the bitwise complement of an id prefix.
     let column = |value: fn(&SpanBounds) -> i64| ranges.iter().map(value).collect();
     let mut parameters = Parameters::default();
     parameters.bigints(column(|range| range.start.time));
@@ -283,13 +292,15 @@ async fn read_events(
 
     let mut spans = vec![SpanEvents::default(); ranges.len()];
     for row in transaction.query(EVENTS_IN_RANGES, &parameters.list()).await? {
-        let range = usize::try_from(row.get::<_, i64>(0) - 1).ok();
+        let range_number: i64 = row.get(0);
+        let range = usize::try_from(range_number - 1).ok();
         let Some(span) = range.and_then(|range| spans.get_mut(range)) else {
             continue;
         };
         let item = read_item(&row, 2);
         span.all.push(item);
-        if PRIVATE.map(i32::from).contains(&row.get(1)) {
+        let kind: i32 = row.get(1);
+        if PRIVATE.map(i32::from).contains(&kind) {
             span.private.push(item);
         }
     }

@@ -79,6 +79,16 @@ struct FollowerState {
     registered_at: Option<i64>,
 }
 
+/// What one snapshot has beyond the changes that were reported.
+struct Unreported {
+    logged: Changes,
+    /// True if the offsets have jumped among these changes, as after a restore.
+    has_jumped: bool,
+    ephemeral: Vec<Change>,
+    /// The new value of [`FollowerState::last_ephemeral`].
+    last_ephemeral: i64,
+}
+
 /// The channel on which writers wake the followers.
 fn channel() -> Channel {
     Channel::new(format!("{RESERVED}events"))
@@ -291,45 +301,45 @@ impl Observers {
     /// Tells the observers of everything that was committed until now.
     async fn notify_from_log(&self, database: &Database) -> Result<(), Error> {
         loop {
-            let (offset, ephemeral) = {
+            let (reported_to, after_ephemeral) = {
                 let state = self.state();
                 (state.reported_to, state.last_ephemeral)
             };
-            let Some(after) = offset else { return Ok(()) };
+            let Some(after) = reported_to else { return Ok(()) };
 
             let follower = self.follower_id;
             let damage = Arc::clone(&self.damage);
             let read = move |snapshot: &mut Snapshot<'_>| {
                 let sql = snapshot.connection();
                 // The two offsets are those after which to read accepted events and removals.
-                let changes = log::changes(sql, &damage, after, after, PageLimits::default())?;
-                let has_jumped = log::has_jumped(sql, after, changes.up_to)?;
-                Ok::<_, Error>((changes, has_jumped, ephemeral_after(sql, ephemeral, follower)?))
+                let logged = log::changes(sql, &damage, after, after, PageLimits::default())?;
+                let has_jumped = log::has_jumped(sql, after, logged.up_to)?;
+                let (ephemeral, last_ephemeral) = ephemeral_after(sql, after_ephemeral, follower)?;
+                Ok::<_, Error>(Unreported {
+                    logged,
+                    has_jumped,
+                    ephemeral,
+                    last_ephemeral,
+                })
             };
-            let (next, has_jumped, (ephemerals, last_ephemeral)) = database.read(Duration::MAX, read).await?;
-            let Changes {
-                list: changes,
-                up_to,
-                is_end,
-            } = next;
+            let found = database.read(Duration::MAX, read).await?;
 
             let mut state = self.state();
-            // The state was unlocked during the read.
-            if (state.reported_to, state.last_ephemeral) != (offset, ephemeral) {
-                // Another thread has told of these changes, or of later ones.
+            // The state was unlocked during the read, so another thread may have told of these changes, or of later ones.
+            if (state.reported_to, state.last_ephemeral) != (reported_to, after_ephemeral) {
                 continue;
             }
 
-            state.reported_to = Some(up_to);
-            state.last_ephemeral = last_ephemeral;
-            if has_jumped {
+            state.reported_to = Some(found.logged.up_to);
+            state.last_ephemeral = found.last_ephemeral;
+            if found.has_jumped {
                 self.ask_observers_to_reread();
             }
-            self.notify(&changes);
-            self.notify(&ephemerals);
+            self.notify(&found.logged.list);
+            self.notify(&found.ephemeral);
 
             // This handle may have committed after the snapshot, and left those changes to this loop.
-            if is_end && state.newest_own_commit <= up_to {
+            if found.logged.is_end && state.newest_own_commit <= found.logged.up_to {
                 return Ok(());
             }
         }

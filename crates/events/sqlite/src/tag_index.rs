@@ -145,12 +145,12 @@ impl Memtable {
         self.read().shards.iter().map(ShardMemtable::len).sum()
     }
 
-    /// Collects the unflushed rows with these tags and kinds into `newest`, for a snapshot whose newest `seq` is `last`
-    /// and whose flush state is `shards`. Returns `false` if the snapshot is too old for the memtable, so that the rows
-    /// may be incomplete.
+    /// Collects the unflushed rows with these tags and kinds into `newest`, for a snapshot that ends at `newest_seq` and
+    /// has the flush state `shards`. Returns `false` if the snapshot is too old for the memtable, so that the rows may
+    /// be incomplete.
     pub(crate) fn gather(
         &self,
-        last: i64,
+        newest_seq: i64,
         shards: &Shards,
         tags: &[i64],
         kinds: Option<&[u16]>,
@@ -165,19 +165,19 @@ impl Memtable {
             .map(|&tag| (tag, rows.shards[shard_of(tag)].of(tag)))
             .collect();
         for of_tag in found {
-            newest.gather(of_tag, &kinds, last, &rows.events);
+            newest.gather(of_tag, &kinds, newest_seq, &rows.events);
         }
 
         // The snapshot's segments must have every row that the memtable has dropped.
-        tags.iter().map(|tag| shard_of(*tag)).all(|shard| {
-            last >= rows.oldest_snapshot && shards.complete_to[shard] >= rows.shards[shard].dropped_up_to
-        })
+        let segments_cover_dropped =
+            |shard: usize| shards.complete_to[shard] >= rows.shards[shard].dropped_up_to;
+        tags.iter()
+            .all(|tag| newest_seq >= rows.oldest_snapshot && segments_cover_dropped(shard_of(*tag)))
     }
 
-    /// Fills the memtable up to `last`, the newest `seq` of a snapshot, and drops the rows that other
-    /// processes have flushed.
-    pub(crate) fn catch_up(&self, sql: &Connection, last: i64) -> Result<(), Error> {
-        if !self.is_behind(last) {
+    /// Fills the memtable up to the end of the snapshot on `sql`, and drops the rows that other processes have flushed.
+    pub(crate) fn catch_up(&self, sql: &Connection, newest_seq: i64) -> Result<(), Error> {
+        if !self.is_behind(newest_seq) {
             return Ok(());
         }
 
@@ -185,33 +185,33 @@ impl Memtable {
         let shards = Shards::read(sql)?;
         // Start after the events whose rows are in the memtable already, or in the segments of all shards.
         let from = self.read().derived_to.unwrap_or(0).max(shards.least());
-        let derived = self.derive_rows(sql, from, last)?;
+        let derived = self.derive_rows(sql, from, newest_seq)?;
         // Fewer events than `seq`s means a gap. That may be a removed event, which gets no rows here although an older
         // snapshot still sees it. So older snapshots must not use the memtable any more.
-        let has_gap = i64::try_from(derived.len()).unwrap_or(i64::MAX) < last - from;
+        let has_gap = i64::try_from(derived.len()).unwrap_or(i64::MAX) < newest_seq - from;
 
         let mut rows = self.write();
         rows.shards.resize_with(SHARDS, ShardMemtable::default);
         rows.drop_flushed(shards.complete_to.iter().copied().enumerate());
         if has_gap {
-            rows.oldest_snapshot = rows.oldest_snapshot.max(last);
+            rows.oldest_snapshot = rows.oldest_snapshot.max(newest_seq);
         }
 
         for event in derived {
             rows.add(&event);
         }
-        rows.derived_to = rows.derived_to.max(Some(last));
+        rows.derived_to = rows.derived_to.max(Some(newest_seq));
         Ok(())
     }
 
-    /// Adds the rows of the events that this process has just committed, with `after < seq <= last`. If the
+    /// Adds the rows of the events that this process has just committed, with `after < seq <= newest_seq`. If the
     /// memtable lacks earlier events, as after another process's write, it leaves all of them to
     /// [`catch_up`](Self::catch_up).
-    pub(crate) fn add_committed(&self, after: i64, last: i64, events: &[TagRows]) {
+    pub(crate) fn add_committed(&self, after: i64, newest_seq: i64, events: &[TagRows]) {
         let mut rows = self.write();
         if rows
             .derived_to
-            .is_none_or(|derived_to| derived_to < after || derived_to >= last)
+            .is_none_or(|derived_to| derived_to < after || derived_to >= newest_seq)
         {
             return;
         }
@@ -219,7 +219,7 @@ impl Memtable {
         for event in events {
             rows.add(event);
         }
-        rows.derived_to = Some(last);
+        rows.derived_to = Some(newest_seq);
     }
 
     /// Returns the `seq`s under one tag. This is for the writer, whose snapshot is never too old.
@@ -229,9 +229,11 @@ impl Memtable {
         shard.map_or(Vec::new(), |shard| shard.seqs(tag, &rows.events))
     }
 
-    /// Returns `true` if the memtable has not caught up with `last`.
-    pub(crate) fn is_behind(&self, last: i64) -> bool {
-        self.read().derived_to.is_none_or(|derived_to| derived_to < last)
+    /// Returns `true` if the memtable has not caught up with `newest_seq`.
+    pub(crate) fn is_behind(&self, newest_seq: i64) -> bool {
+        self.read()
+            .derived_to
+            .is_none_or(|derived_to| derived_to < newest_seq)
     }
 
     /// Returns the input of a shard's flush: the shard's new `complete_to`, and the rows to write.
@@ -249,13 +251,13 @@ impl Memtable {
         self.write().drop_flushed(complete_to);
     }
 
-    /// The rows of the stored events with `from < seq <= last`, in order and with one entry per `seq`, even
+    /// The rows of the stored events with `from < seq <= newest_seq`, in order and with one entry per `seq`, even
     /// in a damaged file.
-    fn derive_rows(&self, sql: &Connection, from: i64, last: i64) -> Result<Vec<TagRows>, Error> {
+    fn derive_rows(&self, sql: &Connection, from: i64, newest_seq: i64) -> Result<Vec<TagRows>, Error> {
         let mut derived = Vec::new();
         let indexes = crate::indexes::read(sql)?;
         damage::scan(sql, &self.damage, from, |seq, json| {
-            if seq > last {
+            if seq > newest_seq {
                 return Ok(ControlFlow::Break(()));
             }
             derived.push(TagRows::of(&Canonical::new(json), seq, self.secret, &indexes));

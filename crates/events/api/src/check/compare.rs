@@ -160,7 +160,8 @@ async fn read_events<T: Tables>(
 
         for event in events.into_iter().filter(|event| event.seq <= last) {
             for (part, problem) in event.problems {
-                found(report, part, problem, false);
+                let is_repaired = false;
+                found(report, part, problem, is_repaired);
             }
             match event.rows {
                 Some(rows) => {

@@ -103,19 +103,16 @@ impl Tables for CheckedTables<'_> {
 }
 
 impl CheckedTables<'_> {
-    /// The rows that an event should have: its index rows, and last its own row. A request to vanish has a row among
-    /// the requests only if this relay has honoured it.
-    fn expected_rows(
+    /// The rows that an event should have in the index tables. A request to vanish has a row among the requests only if
+    /// this relay has honoured it.
+    fn expected_index_rows(
         &self,
         indexes: &IndexStates,
         event: &Event,
         seq: i64,
         is_honoured_vanish: bool,
     ) -> Vec<IndexRow> {
-        let secret = self.shared.secret;
-        let mut rows = rows::of(event, seq, (secret, indexes), is_honoured_vanish);
-        rows.push(own_row::expected(event, seq, secret));
-        rows
+        rows::of(event, seq, (self.shared.secret, indexes), is_honoured_vanish)
     }
 
     /// Reads the next events after an offset, with the rows that each should have. It also reports an event that should
@@ -155,7 +152,9 @@ impl CheckedTables<'_> {
         for examined in &mut examined {
             if let Some(event) = &examined.event {
                 let is_honoured = vanish::honours(event, &options.relay_urls);
-                examined.rows = Some(self.expected_rows(&indexes, event, examined.seq, is_honoured));
+                let mut rows = self.expected_index_rows(&indexes, event, examined.seq, is_honoured);
+                rows.push(own_row::expected(event, examined.seq, *secret));
+                examined.rows = Some(rows);
                 let Ok(forbidden) = forbidden(event, &mut facts);
                 examined.forbid(forbidden);
             }
@@ -177,13 +176,14 @@ impl CheckedTables<'_> {
         {
             // The relay may have had another URL when a request to vanish arrived. So its row is required only if the
             // request names all relays.
-            let mut rows =
-                self.expected_rows(&indexes, &event, stored_own.seq, vanish::names_all_relays(&event));
-            let corrected_own = rows.pop().filter(|own| *own != stored_own);
+            let is_honoured = vanish::names_all_relays(&event);
+            needed.extend(self.expected_index_rows(&indexes, &event, stored_own.seq, is_honoured));
+
+            let expected_own = own_row::expected(&event, stored_own.seq, self.shared.secret);
+            let corrected_own = (expected_own != stored_own).then_some(expected_own);
             if repair && let Some(own) = &corrected_own {
                 own_row::repair(&mut transaction, own, &event, self.shared.secret).await?;
             }
-            needed.extend(rows);
             incomplete.push(Incomplete {
                 seq: stored_own.seq,
                 id: event.id(),
@@ -222,10 +222,8 @@ impl CheckedTables<'_> {
         let mut needed: HashMap<i64, Vec<IndexRow>> = HashMap::new();
         for (seq, (_, event)) in &stored {
             // Any request to vanish may have been honoured under an earlier URL, so its row is never stray.
-            needed.insert(
-                *seq,
-                self.expected_rows(&indexes, event, *seq, event.kind() == kind::VANISH),
-            );
+            let is_honoured = event.kind() == kind::VANISH;
+            needed.insert(*seq, self.expected_index_rows(&indexes, event, *seq, is_honoured));
         }
 
         // A row may have been removed with its event since the snapshot.

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use esker_db_sqlite::{
     Error as DatabaseError,
-    rusqlite::{Connection, params},
+    rusqlite::{self, Connection, params},
 };
 use esker_events_api::{
     Check, Error,
@@ -160,8 +160,8 @@ impl Tables for CheckedTables<'_> {
 impl RowChecker {
     /// Returns `false` for a row of the tag index that was not flushed when the check began.
     fn is_compared(&self, row: &IndexRow) -> bool {
-        // Column 0 is the tag's hash.
-        row.table != rows::BY_TAG || row.seq <= self.shards.complete_to[shard_of(row.columns[0])]
+        let [tag, ..] = row.columns;
+        row.table != rows::BY_TAG || row.seq <= self.shards.complete_to[shard_of(tag)]
     }
 
     /// All rows of an event, including those that are not flushed yet.
@@ -181,7 +181,7 @@ impl RowChecker {
                 .rows()
                 .map(Row::to_index_row),
         );
-        rows.push(event_row(event, seq));
+        rows.push(expected_event_row(event, seq));
         rows
     }
 
@@ -213,7 +213,7 @@ impl RowChecker {
             && bytes < MAX_BYTES_PER_READ
             && let Some(row) = found.next()?
         {
-            let own = IndexRow::new(EVENT_ROW, row.get(2)?, [row.get(3)?, row.get(4)?]);
+            let own = read_event_row(row)?;
             // If the checksum is wrong, this records the damage and returns `None`. `Examined` then gets no bytes,
             // and reports the event as damaged.
             let json = damage::intact(row, own.seq, self.shared.memtable.damage());
@@ -381,8 +381,15 @@ fn intact_event(sql: &Connection, seq: i64) -> Result<Option<Event>, DatabaseErr
     Ok(fetch(sql, seq)?.and_then(|json| Event::from_canonical(json).ok()))
 }
 
-/// The expected row of an event in the table `EVENT_ROW`.
-fn event_row(event: &Event, seq: i64) -> IndexRow {
+/// Decodes the `EVENT_ROW` of a row of [`NEXT_EVENTS`].
+fn read_event_row(row: &rusqlite::Row<'_>) -> Result<IndexRow, DatabaseError> {
+    let seq = row.get(2)?;
+    let kind = row.get(3)?;
+    let expires = row.get(4)?;
+    Ok(IndexRow::new(EVENT_ROW, seq, [kind, expires]))
+}
+
+fn expected_event_row(event: &Event, seq: i64) -> IndexRow {
     let expires = event.expiration().unwrap_or_default();
     IndexRow::new(EVENT_ROW, seq, [event.kind().into(), expires])
 }

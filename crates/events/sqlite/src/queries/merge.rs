@@ -48,6 +48,7 @@ pub(super) struct Merge {
     sources: Vec<MergeSource>,
     /// The next key of each source, with the source's index in `sources`.
     next_keys: BinaryHeap<(Key, usize)>,
+    /// A feed serves a filter with many authors by picking their events out of the newest events of each kind.
     feeds: Vec<Feed>,
     /// For each filter, the test whether an index entry alone shows a match. Empty if every event must be read.
     proofs: Vec<Proof>,
@@ -223,12 +224,12 @@ impl Merge {
         mut take: impl FnMut(usize, IndexEntry) -> Result<bool, Error>,
     ) -> Result<(), Error> {
         while !self.is_stale
-            && let Some(&(_, number)) = self.next_keys.peek()
+            && let Some(&(_, source)) = self.next_keys.peek()
             && let MergeSource {
                 filter,
                 entry,
                 input: SourceInput::IndexScan(scan),
-            } = &mut self.sources[number]
+            } = &mut self.sources[source]
             && let Some(proof) = self.proofs.get(*filter)
         {
             self.next_keys.pop();
@@ -248,7 +249,7 @@ impl Merge {
 
             // Skip the taken entries, and put the scan back on the heap with the first one that is left.
             *entry = scan.skip_buffered(taken);
-            self.next_keys.push((entry.key.in_order(), number));
+            self.next_keys.push((entry.key.in_order(), source));
             if taken == 0 {
                 break;
             }

@@ -8,6 +8,9 @@
 //! transactions, and any process may take the next step. Readers use the inputs until the output is complete. Then the
 //! inputs are obsolete, and their blocks are deleted as later parts need the space.
 //!
+//! A segment is `Building` while it is an incomplete output, then `Live`, and at last `Obsolete`. A live segment that is
+//! an input of a merge names that merge's `output`.
+//!
 //! Work is measured in rows, and is done in three ways:
 //!
 //! - A flush merges in proportion to the rows that it adds (`add`).
@@ -176,15 +179,11 @@ impl<'c> Compactor<'c> {
             .execute("UPDATE esker_tag_runs SET slice = -1 WHERE slice = ?1", [shard])?;
         for (part, state) in parts {
             let mut rows = Vec::new();
-            // Only live segments are copied. No valid part has more than `PART_ROWS` blocks, so that bounds a damaged
-            // one.
-            for block in part
-                .blocks
-                .clone()
-                .take(PART_ROWS)
-                .filter(|_| state == SegmentState::Live)
-            {
-                rows.extend(part::readable_rows(self.sql, block)?);
+            if state == SegmentState::Live {
+                // No valid part has more than `PART_ROWS` blocks, so that bounds a damaged one.
+                for block in part.blocks.clone().take(PART_ROWS) {
+                    rows.extend(part::readable_rows(self.sql, block)?);
+                }
             }
             rows.retain(|row| shard_of(row.tag) == shard && without.binary_search(row).is_err());
             self.add_all(rows)?;
@@ -272,7 +271,7 @@ impl<'c> Compactor<'c> {
             let is_free =
                 |segment: &&Segment| segment.state == SegmentState::Live && segment.output.is_none();
             let free: Vec<&Segment> = segments.iter().filter(is_free).collect();
-            // The policy says how many of the smallest segments should be merged.
+            // The policy says how many of the smallest segments should be merged, and those come first.
             let due = &free[..policy.due(shard, free.iter().map(|segment| segment.rows))];
             if due.len() >= self.least_inputs {
                 self.begin_merge(shard, due.iter().copied())?;
@@ -289,11 +288,9 @@ impl<'c> Compactor<'c> {
 
             // A step uses the budget, but takes its share of `MAX_STEPS` at least, and one part at most. The `+ 1`
             // keeps the step from being empty.
-            let most = budget
-                .max(merge.total / MAX_STEPS)
-                .min(merge.total + 1)
-                .min(PART_ROWS);
-            let step = merge.step(self.sql, self.cache, &mut self.removed, most)?;
+            let fewest_rows = merge.total / MAX_STEPS;
+            let step_rows = budget.max(fewest_rows).min(merge.total + 1).min(PART_ROWS);
+            let step = merge.step(self.sql, self.cache, &mut self.removed, step_rows)?;
             budget = budget.saturating_sub(step.read);
             self.write_step(step)?;
         }
@@ -319,15 +316,15 @@ impl<'c> Compactor<'c> {
         }))
     }
 
-    /// Writes the next part of a merge.
+    /// Writes the next part of a merge. After the last, the output replaces the inputs.
     fn write_step(&mut self, step: CompactionStep) -> Result<(), Error> {
         let merge = &step.merge;
         let rows = step.merge.written + step.packed.rows;
         self.spent += step.read;
         self.append_part(merge.output, step.packed)?;
 
-        if let Some(rest) = step.rest {
-            return self.save_progress(merge.output, rows, rest);
+        if let Some(first_unmerged) = step.rest {
+            return self.save_progress(merge.output, rows, first_unmerged);
         }
 
         for part in merge.inputs.iter().flat_map(|segment| &**segment) {
