@@ -9,7 +9,8 @@ pub struct Figures {
     pub received: u64,
     /// Received events that are stored now.
     pub stored: u64,
-    /// Received events that are malformed, or whose signature is wrong.
+    /// Received events that are malformed, or whose signature is wrong. An ephemeral event with a wrong signature
+    /// counts in `not_stored` instead.
     pub invalid: u64,
     /// Received events that the store does not keep, by its reason.
     pub not_stored: BTreeMap<String, u64>,

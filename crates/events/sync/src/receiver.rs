@@ -118,8 +118,7 @@ impl Synchronisation<'_> {
         // first, so that a forgery cannot suppress the real event.
         if kind::is_ephemeral(event.kind()) {
             if event.verify().is_err() {
-                self.state.status.figures.received += 1;
-                self.state.status.figures.invalid += 1;
+                self.count_forged_ephemeral();
                 return Ok(());
             }
             if !self.options.ephemeral.add(event.id()) {

@@ -13,8 +13,18 @@ use crate::{
 const UNSEALED_DELETIONS: &str = "private deletion requests, applied but not stored";
 /// The key in `Figures::not_stored` of the events that the relay had removed before their readers were checked.
 const REMOVED_MEANWHILE: &str = "removed at the relay meanwhile";
+/// The key in `Figures::not_stored` of the ephemeral events whose signature is wrong.
+const FORGED_EPHEMERAL: &str = "ephemeral events with a wrong signature";
 
 impl Synchronisation<'_> {
+    /// Counts an ephemeral event whose signature is wrong. `Figures::invalid` would mark the mirror as incomplete and
+    /// cause another pass, but no pass can fetch an ephemeral event, and the store lacks nothing.
+    pub(super) fn count_forged_ephemeral(&mut self) {
+        let figures = &mut self.state.status.figures;
+        figures.received += 1;
+        *figures.not_stored.entry(FORGED_EPHEMERAL.to_owned()).or_default() += 1;
+    }
+
     /// Adds a finished batch to the status, and reports progress. Fails if the store could not write an event.
     pub(crate) fn count_stored(&mut self, stored: BatchResult) -> Result<(), Error> {
         let figures = &mut self.state.status.figures;

@@ -168,7 +168,7 @@ async fn relay_29_ephemeral_events_go_both_ways_without_an_echo() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn relay_47_a_forged_ephemeral_event_counts_as_invalid_and_does_not_suppress_the_real_one() {
+async fn relay_47_a_forged_ephemeral_event_is_counted_and_harms_neither_the_real_one_nor_the_status() {
     let pair = Pair::new(script(|_| {}));
     let mut mirror = pair.mirror(Down, Filter::default());
     mirror.reaches(Status::is_up_to_date).await;
@@ -178,8 +178,12 @@ async fn relay_47_a_forged_ephemeral_event_counts_as_invalid_and_does_not_suppre
 
     pair.add_there(&[forged, real]);
     let status = mirror.reaches(|status| status.figures.received == 2).await;
-    assert_eq!(status.figures.invalid, 1);
-    assert!(!status.is_up_to_date());
+    assert_eq!(
+        status.figures.not_stored["ephemeral events with a wrong signature"],
+        1
+    );
+    assert_eq!(status.figures.invalid, 0);
+    assert!(status.is_up_to_date());
 }
 
 #[tokio::test(start_paused = true)]
