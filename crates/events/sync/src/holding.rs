@@ -7,10 +7,16 @@
 //! - A deletion request is stored in the private room of its targets, or else [sealed](audience::sealed).
 //! - Any other event is declined if it is *exposed*: the local store would not keep it from the same readers.
 //!
+//! A batch goes through three phases. [`Suspects`] lists the events that could gain readers here. [`RelayChecks`] clears
+//! those that the other relay does not keep private. [`BatchProtector`] protects the rest.
+//!
 //! A store that limits its readers exposes only the events of private rooms. The module `source` tells those from the
 //! other events of a relay that hides everything.
 
-use std::{collections::HashSet, sync::Arc};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 use esker_events_api::{
     Error as StoreError, EventStore,
@@ -98,19 +104,31 @@ pub(crate) struct BatchProtector {
     checks: Option<Arc<Mutex<RelayChecks>>>,
 }
 
-/// The events of a batch that need protection unless a check clears them.
+/// The events of a batch that need protection unless a check clears them. An event can have one risk of each sort.
 #[derive(Default)]
 struct Suspects {
-    /// Those that may belong to a private room.
-    of_room: HashSet<EventId>,
-    /// The part of `of_room` that holding would not protect.
-    exposed: HashSet<EventId>,
-    /// Those that anybody could read here.
-    public_here: HashSet<EventId>,
-    /// Those that the relay no longer serves to anybody.
-    removed: HashSet<EventId>,
-    /// The key's own events that anybody could read here. They are only counted (RELAY-283).
-    own: HashSet<EventId>,
+    room_risks: HashMap<EventId, RoomRisk>,
+    stranger_risks: HashMap<EventId, StrangerRisk>,
+}
+
+/// The event may belong to a private room, and could be read outside that room here.
+#[derive(Clone, Copy)]
+enum RoomRisk {
+    /// It is a reply that may lack its parent. Holding it would protect it.
+    Orphan,
+    /// Holding it would not protect it.
+    Exposed,
+}
+
+/// The other relay may hide the event from strangers, and anybody could read it here.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StrangerRisk {
+    /// The connection's own key has signed it. That alone only gets it counted (RELAY-283).
+    Own,
+    /// Another key has signed it.
+    Foreign,
+    /// It was `Foreign`, but the relay no longer serves it to anybody.
+    Removed,
 }
 
 impl HoldState {
@@ -164,60 +182,64 @@ impl BatchProtector {
         let mut checks = checks.lock().await;
 
         let mut suspects = Suspects {
-            of_room: orphans(store, &events).await?,
+            room_risks: orphans(store, &events).await?,
             ..Suspects::default()
         };
-        let store = self.criteria.whole_store.as_deref().unwrap_or(store);
+        let whole_store = self.criteria.whole_store.as_deref().unwrap_or(store);
         if let Some(exposure) = &self.criteria.exposure {
-            let ancestry = Ancestry::load(store, &events, &exposure.beyond_room).await?;
+            let ancestry = Ancestry::load(whole_store, &events, &exposure.beyond_room).await?;
             for event in &mut events {
                 suspects.assess(event, &ancestry, exposure, checks.own_key);
             }
         }
-        let checked = Box::pin(checks.clear_suspects(store, &events, &mut suspects)).await;
+        let checked = Box::pin(checks.clear_suspects(whole_store, &events, &mut suspects)).await;
 
         let mut kept = Vec::with_capacity(events.len());
         let mut deletion_requests = Vec::new();
         for event in events {
             let id = event.id();
-            let is_public_here = suspects.public_here.contains(&id);
-            if !is_public_here && !suspects.of_room.contains(&id) {
-                result.published.extend(suspects.own.take(&id));
+            let room_risk = suspects.room_risks.get(&id).copied();
+            let stranger_risk = suspects.stranger_risks.get(&id).copied();
+            if room_risk.is_none() && matches!(stranger_risk, None | Some(StrangerRisk::Own)) {
+                result.published.extend(stranger_risk.is_some().then_some(id));
                 kept.push(event);
                 continue;
             }
 
             let is_deletion = event.kind() == kind::DELETION;
             deletion_requests.extend(is_deletion.then(|| Arc::clone(&event)));
-            let can_be_held = self.criteria.by_source && !is_public_here && !suspects.exposed.contains(&id);
             match &checked {
                 // With this prefix, the event is fetched again later.
                 Err(check) => result
                     .declined
                     .push(format!("error: cannot check whether the other relay {check}")),
-                Ok(()) if is_deletion => match deletions::sealed_for(store, &event) {
+                Ok(()) if is_deletion => match deletions::sealed_for(whole_store, &event) {
                     Some(sealed) => kept.push(sealed),
                     None => result.unsealed_deletions += 1,
                 },
-                Ok(()) if suspects.removed.contains(&id) => result.removed_meanwhile += 1,
-                Ok(()) if kind::is_ephemeral(event.kind()) && !is_public_here => {
-                    result.declined.push(EPHEMERAL_REASON.to_owned());
-                }
-                Ok(()) if can_be_held => kept.push(held::mark(event)),
-                Ok(()) => result.declined.push(PRIVATE_REASON.to_owned()),
+                Ok(()) => match (stranger_risk, room_risk) {
+                    (Some(StrangerRisk::Removed), _) => result.removed_meanwhile += 1,
+                    (None | Some(StrangerRisk::Own), _) if kind::is_ephemeral(event.kind()) => {
+                        result.declined.push(EPHEMERAL_REASON.to_owned());
+                    }
+                    (None | Some(StrangerRisk::Own), Some(RoomRisk::Orphan)) if self.criteria.by_source => {
+                        kept.push(held::mark(event));
+                    }
+                    _ => result.declined.push(PRIVATE_REASON.to_owned()),
+                },
             }
         }
 
         // A request that is sealed or not stored must still delete its targets.
         for request in deletion_requests {
-            deletions::apply(store, &request, &mut kept).await?;
+            deletions::apply(whole_store, &request, &mut kept).await?;
         }
         Ok(kept)
     }
 }
 
 impl Suspects {
-    /// Enters an event into the sets that apply to it. A deletion request first gets its targets' private room, if any.
+    /// Records the risks of an event. A deletion request first gets its targets' private room, if any.
     fn assess(
         &mut self,
         event: &mut Arc<Event>,
@@ -228,24 +250,37 @@ impl Suspects {
         let id = event.id();
         let is_outside_rooms = ancestry.is_outside_rooms(id);
         if is_outside_rooms {
-            self.of_room.remove(&id);
+            self.room_risks.remove(&id);
         }
         let was_moved = move_into_room(event, ancestry, &exposure.beyond_room);
         if !was_moved && ancestry.exposes(event, &exposure.beyond_room) {
-            self.of_room.insert(id);
-            self.exposed.insert(id);
+            self.room_risks.insert(id, RoomRisk::Exposed);
         }
 
-        // Any other reply has a parent that a room or a hold protects.
-        let is_unprotected = is_outside_rooms || self.of_room.contains(&id);
+        // Any other event is a reply whose parent a room or a hold protects.
+        let is_unprotected = is_outside_rooms || self.room_risks.contains_key(&id);
         if !is_unprotected || event.kind() == kind::VANISH || !(exposure.to_strangers)(event) {
             return;
         }
         if Some(event.pubkey()) != own_key {
-            self.public_here.insert(id);
+            self.stranger_risks.insert(id, StrangerRisk::Foreign);
         } else if !kind::is_ephemeral(event.kind()) {
-            self.own.insert(id);
+            self.stranger_risks.insert(id, StrangerRisk::Own);
         }
+    }
+
+    fn ids(&self) -> HashSet<EventId> {
+        self.room_risks
+            .keys()
+            .chain(self.stranger_risks.keys())
+            .copied()
+            .collect()
+    }
+
+    /// Clears all events but these.
+    fn keep_only(&mut self, ids: &HashSet<EventId>) {
+        self.room_risks.retain(|id, _| ids.contains(id));
+        self.stranger_risks.retain(|id, _| ids.contains(id));
     }
 }
 
@@ -258,27 +293,31 @@ impl RelayChecks {
         suspects: &mut Suspects,
     ) -> Result<(), String> {
         // An event that a stranger gets is public already.
-        let mut unserved = Unserved::of(&(&suspects.of_room | &suspects.public_here) | &suspects.own);
+        let mut unserved = Unserved::of(suspects.ids());
         let served = self.as_stranger.check(events, &mut unserved).await;
         let mut checked = served.map_err(|reason| format!("serves this event to strangers: {reason}"));
-        suspects.of_room.retain(|id| unserved.ids.contains(id));
-        suspects.public_here.retain(|id| unserved.ids.contains(id));
-        suspects.own.retain(|id| unserved.ids.contains(id));
+        suspects.keep_only(&unserved.ids);
 
         // The relay may hide everything from strangers, and not only its rooms.
-        if let Some(inspector) = self.inspector.as_mut().filter(|_| !suspects.of_room.is_empty()) {
-            let inspected = Box::pin(inspector.remove_ordinary(store, events, &mut suspects.of_room)).await;
+        if let Some(inspector) = self
+            .inspector
+            .as_mut()
+            .filter(|_| !suspects.room_risks.is_empty())
+        {
+            let mut of_rooms: HashSet<_> = suspects.room_risks.keys().copied().collect();
+            let inspected = Box::pin(inspector.remove_ordinary(store, events, &mut of_rooms)).await;
+            suspects.room_risks.retain(|id, _| of_rooms.contains(id));
             checked = checked.and(inspected.map_err(|error| format!("has this event from a room: {error}")));
         }
         checked?;
 
-        self.explain_unserved(events, &unserved, suspects).await;
+        self.revise_stranger_risks(events, &unserved, suspects).await;
         Ok(())
     }
 
-    /// Looks for other reasons than a limit on readers why the relay has answered a stranger without an event: it is in
-    /// a room, it is ephemeral, or it was removed meanwhile.
-    async fn explain_unserved(
+    /// Revises the `Foreign` events that the relay may have left out for another reason than a limit on its readers. Those
+    /// of rooms and the ephemeral ones lose that risk. The others become `Removed` if the key does not get them either.
+    async fn revise_stranger_risks(
         &mut self,
         events: &[Arc<Event>],
         unserved: &Unserved,
@@ -287,17 +326,20 @@ impl RelayChecks {
         let mut removed = Unserved::default();
         for event in events {
             let id = event.id();
-            if unserved.refused_kinds.contains(&event.kind()) || !suspects.public_here.contains(&id) {
+            let is_foreign = suspects.stranger_risks.get(&id) == Some(&StrangerRisk::Foreign);
+            if !is_foreign || unserved.refused_kinds.contains(&event.kind()) {
                 continue;
             }
-            if suspects.of_room.contains(&id) || kind::is_ephemeral(event.kind()) {
-                suspects.public_here.remove(&id);
+            if suspects.room_risks.contains_key(&id) || kind::is_ephemeral(event.kind()) {
+                suspects.stranger_risks.remove(&id);
             } else {
                 removed.ids.insert(id);
             }
         }
         if self.with_key.check(events, &mut removed).await.is_ok() && removed.refused_kinds.is_empty() {
-            suspects.removed = removed.ids;
+            for id in removed.ids {
+                suspects.stranger_risks.insert(id, StrangerRisk::Removed);
+            }
         }
     }
 }
@@ -318,10 +360,13 @@ fn move_into_room(event: &mut Arc<Event>, ancestry: &Ancestry, is_exposed: &Expo
     false
 }
 
-/// Returns the ids of the replies that have neither a room nor a mark, and that may lack a parent in the store. A
+/// Returns the replies that have neither a room nor a mark, and that may lack a parent in the store. A
 /// parent that is named by its address is not looked up, and counts as missing.
-async fn orphans(store: &dyn EventStore, events: &[Arc<Event>]) -> Result<HashSet<EventId>, StoreError> {
-    let mut orphans = HashSet::new();
+async fn orphans(
+    store: &dyn EventStore,
+    events: &[Arc<Event>],
+) -> Result<HashMap<EventId, RoomRisk>, StoreError> {
+    let mut orphans = HashMap::new();
     let mut replies = Vec::new();
     let mut parents = Vec::new();
     for event in events {
@@ -334,14 +379,14 @@ async fn orphans(store: &dyn EventStore, events: &[Arc<Event>]) -> Result<HashSe
             // `replies[i]` is the reply that names `parents[i]`.
             replies.resize(parents.len(), event.id());
         } else {
-            orphans.insert(event.id());
+            orphans.insert(event.id(), RoomRisk::Orphan);
         }
     }
 
     if !parents.is_empty() {
         let are_stored = store.contains(parents).await?;
         for (reply, is_stored) in replies.into_iter().zip(are_stored) {
-            orphans.extend((!is_stored).then_some(reply));
+            orphans.extend((!is_stored).then_some((reply, RoomRisk::Orphan)));
         }
     }
     Ok(orphans)
