@@ -18,96 +18,58 @@ pub(crate) mod handle;
 mod planning;
 pub(crate) mod reconnection;
 pub(crate) mod sets;
+mod settings;
 
-use std::{
-    mem,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{mem, sync::Arc, time::Duration};
 
 use esker_events_api::{Clock, EventStore, LogPosition};
 use esker_nostr::Filter;
 use tokio::sync::watch;
 
 pub(crate) use self::checkpoint::Checkpoint;
-use self::delivery::Deliveries;
+use self::{
+    deletions::DeletionWatch,
+    delivery::Deliveries,
+    settings::{Settings, SettingsReceiver, SettingsUpdate},
+};
 use crate::{
-    Direction, Error, Failure, Seen,
+    Direction, Error, Failure,
     catch_up::{Purpose, Task},
     following::Following,
     state::State,
     subscription::POLLED,
+    sync_position::LastSave,
 };
 
 /// The most consecutive short connections on which refused work is retried. That work may be why the relay hangs
 /// up.
 const MAX_HASTY_RETRIES: u32 = 3;
 
-/// The lists of download filters that the app has replaced since the last step. The channel of the settings
-/// keeps only the latest list, which hides a filter that was dropped and added again.
-type ReplacedDownloads = Arc<Mutex<Vec<Vec<Filter>>>>;
-
-/// The options that an app can change while its mirror runs.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Settings {
-    downloads: Vec<Filter>,
-    uploads: Vec<Filter>,
-    /// The numbers of full comparisons and of new connections that the app has asked for.
-    comparisons: u64,
-    reconnections: u64,
-}
-
-impl Settings {
-    /// Drops the filters with a search, and returns whether there were any. Local matching ignores the search, so they
-    /// would upload far too much.
-    fn drop_searches(&mut self) -> bool {
-        let mut has_search = false;
-        for filters in [&mut self.downloads, &mut self.uploads] {
-            has_search |= filters.iter().any(|filter| filter.search.is_some());
-            filters.retain(|filter| filter.search.is_none());
-        }
-        has_search
-    }
-}
-
 /// The state of a client's mirror. Its download filters are [`State::filters`].
 pub(crate) struct Client {
-    pub(crate) following: Following,
-    /// True if the store was restored or has failed over, so that a full comparison is yet to be planned.
-    pub(crate) distrusts_log: bool,
     /// The name that distinguishes this mirror's saved checkpoint.
     pub(crate) name: String,
     comparison_interval: Duration,
-    settings: watch::Receiver<Settings>,
-    replaced_downloads: ReplacedDownloads,
+    settings: SettingsReceiver,
     /// The app's calls that wait for a [`Delivery`](crate::Delivery).
     deliveries: Arc<Deliveries>,
+
+    /// The upload filters that are in force.
+    pub(crate) uploads: Vec<Filter>,
     /// The download filters that the subscriptions were last changed to.
     pub(crate) subscribed: Vec<Filter>,
     /// True if the subscriptions or the checkpoint may lag behind the download filters.
     pub(crate) has_new_downloads: bool,
+    has_ignored_search: bool,
+    pub(crate) deletions: DeletionWatch,
     /// The number of connections since the last one that stayed open for long (see `MAX_HASTY_RETRIES`).
     pub(crate) short_connections: u32,
-    /// The time from which the mirror sees all deletion requests for its filters.
-    listening_since: Option<i64>,
-    /// The authors of the deletion requests that were discarded because they deleted nothing. If an event of such an
-    /// author is stored later, its deletion requests are looked up.
-    discarded_authors: Seen,
-    /// The upload filters that are in force.
-    pub(crate) uploads: Vec<Filter>,
-    /// The value of [`Settings::comparisons`] when the settings were last applied.
-    applied_comparisons: u64,
-    /// True if a filter was ignored because it has a search.
-    has_search: bool,
-    /// The filter of the subscription for deletion requests.
-    pub(crate) deletion_filter: Option<Filter>,
-    /// The relay's reason, if it has refused that subscription.
-    pub(crate) deletion_refusal: Option<String>,
+
+    pub(crate) following: Following,
+    /// True if the store was restored or has failed over, so that a full comparison is yet to be planned.
+    pub(crate) distrusts_log: bool,
     pub(crate) checkpoint: Checkpoint,
-    /// The position in the change log when the mirror last saved its state.
-    pub(crate) saved_position: Option<String>,
-    /// The number of delivered events when the mirror last saved its state.
-    pub(crate) saved_deliveries: u64,
+    pub(crate) last_save: LastSave,
 }
 
 impl Client {
@@ -118,46 +80,30 @@ impl Client {
         settings: watch::Receiver<Settings>,
     ) -> Self {
         Self {
-            following,
-            distrusts_log: false,
             name,
             comparison_interval,
-            settings,
-            replaced_downloads: Arc::default(),
+            settings: SettingsReceiver::new(settings),
             deliveries: Arc::default(),
+            uploads: Vec::new(),
             subscribed: Vec::new(),
             has_new_downloads: false,
+            has_ignored_search: false,
+            deletions: DeletionWatch::default(),
             short_connections: 0,
-            listening_since: None,
-            discarded_authors: Seen::default(),
-            uploads: Vec::new(),
-            applied_comparisons: 0,
-            has_search: false,
-            deletion_filter: None,
-            deletion_refusal: None,
+            following,
+            distrusts_log: false,
             checkpoint: Checkpoint::default(),
-            saved_position: None,
-            saved_deliveries: 0,
+            last_save: LastSave::default(),
         }
     }
 
     /// Records `downloads` as subscribed, and returns the filters to subscribe to: `downloads`, and the filter for
     /// their deletion requests unless the relay has refused it.
     fn record_subscribed(&mut self, downloads: &[Filter]) -> Vec<Filter> {
-        let deletion_filter = crate::withdrawals::requests_for(downloads);
-        if deletion_filter != self.deletion_filter {
-            if self.deletion_refusal.take().is_some() {
-                // Deletions may have been missed during the refusal, so they are looked up for events of all dates.
-                self.checkpoint.unchecked = Some((0, i64::MAX));
-            }
-            self.listening_since = None;
-            self.deletion_filter = deletion_filter;
-        }
+        self.watch_deletions_of(downloads);
         self.subscribed = downloads.to_vec();
-
-        let deletions = self.deletion_filter.iter();
-        let accepted = deletions.filter(|_| self.deletion_refusal.is_none());
-        accepted.chain(downloads).cloned().collect()
+        let deletions = self.deletions.unrefused_filter();
+        deletions.into_iter().chain(downloads).cloned().collect()
     }
 
     /// Returns messages for the app about why the store may be incomplete, even after a full comparison.
@@ -175,9 +121,9 @@ impl Client {
             }
         });
         let search = self
-            .has_search
+            .has_ignored_search
             .then(|| "a filter with a search cannot be mirrored, and is ignored".to_owned());
-        let deletions = self.deletion_refusal.iter().map(|reason| {
+        let deletions = self.deletions.refusal.iter().map(|reason| {
             format!("the relay refuses a subscription for deletions, so they arrive late ({reason})")
         });
         polling.chain(deletions).chain(search).collect()
@@ -186,7 +132,7 @@ impl Client {
     /// Waits until the store has news, or the app changes the settings or awaits a delivery. This is cancel safe.
     pub(crate) async fn wait(&mut self, has_free_slots: bool) {
         // Waiting on a clone leaves the change unseen, so that the next step applies it.
-        let mut settings = self.settings.clone();
+        let mut settings = self.settings.latest.clone();
         tokio::select! {
             () = self.following.wait(has_free_slots) => {}
             Ok(()) = settings.changed() => {}
@@ -196,7 +142,7 @@ impl Client {
 
     /// Returns `true` if the app has changed settings that are not in force yet.
     pub(crate) fn has_new_settings(&self) -> bool {
-        self.settings.has_changed().unwrap_or(false)
+        self.settings.latest.has_changed().unwrap_or(false)
     }
 
     /// Counts a new connection, and retries what the relay has refused on earlier ones, since its rules may have
@@ -207,9 +153,8 @@ impl Client {
             return;
         }
 
-        if self.deletion_refusal.is_some() {
-            // `record_subscribed` then takes the deletion filter for a new one, and clears the refusal.
-            self.deletion_filter = None;
+        if self.deletions.refusal.is_some() {
+            self.deletions.forget_filter();
             self.has_new_downloads = true;
         }
         for id in state.uploads_to_retry() {
@@ -289,33 +234,29 @@ impl Client {
             None => store.log().end().await?,
         };
 
-        let (mut settings, replaced) = {
-            let settings = self.settings.borrow_and_update();
-            let mut replaced = self
-                .replaced_downloads
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
-            (settings.clone(), mem::take(&mut *replaced))
-        };
+        let SettingsUpdate {
+            mut settings,
+            replaced_downloads,
+            wants_comparison,
+        } = self.settings.take_update();
 
         let reconnects = state.peer.reconnect_requests.take();
         if reconnects {
             self.short_connections = 0;
         }
-        // The app has asked for a full comparison, and `None` makes one due.
-        if mem::replace(&mut self.applied_comparisons, settings.comparisons) != settings.comparisons {
-            self.checkpoint.compared_at = None;
+        if wants_comparison {
+            self.checkpoint.make_comparison_due();
         }
 
-        self.has_search = settings.drop_searches();
+        self.has_ignored_search = settings.drop_searches();
         self.uploads = settings.uploads;
         self.follow_log(position, &settings.downloads);
 
         // A filter that the app has dropped, even briefly, leaves the checkpoint. The app may have deleted its events.
-        for downloads in replaced.iter().chain([&settings.downloads]) {
+        for downloads in replaced_downloads.iter().chain([&settings.downloads]) {
             self.checkpoint.forget_dropped(downloads);
         }
-        if !replaced.is_empty() || state.filters != settings.downloads {
+        if !replaced_downloads.is_empty() || state.filters != settings.downloads {
             state.filters = settings.downloads;
             self.has_new_downloads = true;
         }

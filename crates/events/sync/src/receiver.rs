@@ -98,7 +98,7 @@ impl Synchronisation<'_> {
     /// deletion requests.
     fn wants(&self, event: &Event) -> bool {
         let deletions = match &self.mode {
-            Mode::Client(client) => client.deletion_filter.as_slice(),
+            Mode::Client(client) => client.deletions.filter.as_slice(),
             Mode::Mirror(mirror) => &mirror.withdrawals,
             Mode::OneShot => &[],
         };

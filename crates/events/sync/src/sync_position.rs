@@ -28,6 +28,13 @@ pub(crate) struct SavedPosition {
     pub(crate) is_loaded: bool,
 }
 
+/// A client's progress when it last saved its sync position.
+#[derive(Default)]
+pub(crate) struct LastSave {
+    log_position: Option<String>,
+    delivered_events: u64,
+}
+
 /// The stored form, whose field names must not change. It is saved as one value, so its parts agree after a
 /// crash or a fail-over.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -144,7 +151,7 @@ impl Synchronisation<'_> {
 
         if let Mode::Client(client) = &mut self.mode {
             client.checkpoint = checkpoint.unwrap_or_default();
-            client.saved_position.clone_from(&sync_position.position);
+            client.last_save.log_position.clone_from(&sync_position.position);
             for task in &mut tasks {
                 task.filter = sets::normalise(task.filter.clone());
             }
@@ -249,17 +256,17 @@ impl Synchronisation<'_> {
         }
 
         // Every download advances the log position. That alone is no reason to write a client's long filters again.
-        // `saved_position` and `saved_deliveries` are the log position and the number of uploads at the last save.
         if let Mode::Client(client) = &mut self.mode {
             // Put the saved log position in for the comparison. Skip the write if the JSON is then unchanged and no
             // event was uploaded. Otherwise put the new log position back.
-            let position = std::mem::replace(&mut sync_position.position, client.saved_position.clone());
-            let has_delivered = client.saved_deliveries != self.state.status.figures.sent;
+            let position =
+                std::mem::replace(&mut sync_position.position, client.last_save.log_position.clone());
+            let has_delivered = client.last_save.delivered_events != self.state.status.figures.sent;
             if !has_delivered && serde_json::to_vec(&sync_position).ok() == self.state.saved.json {
                 return Ok(());
             }
-            client.saved_deliveries = self.state.status.figures.sent;
-            client.saved_position.clone_from(&position);
+            client.last_save.delivered_events = self.state.status.figures.sent;
+            client.last_save.log_position.clone_from(&position);
             sync_position.position = position;
         }
 

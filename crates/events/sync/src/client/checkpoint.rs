@@ -73,6 +73,10 @@ impl Checkpoint {
         }
     }
 
+    pub(super) fn make_comparison_due(&mut self) {
+        self.compared_at = None;
+    }
+
     /// Records `wanted` as downloaded, and returns what must be fetched to make that true. The caller must add tasks
     /// for it.
     pub(super) fn cover_downloads(&mut self, wanted: &[Filter]) -> DownloadPlan {

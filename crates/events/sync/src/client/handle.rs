@@ -15,7 +15,11 @@ use esker_nostr::{EventId, Filter, Keys};
 use tokio::{sync::watch, task::JoinSet, time::sleep};
 
 use super::{
-    Client, ReplacedDownloads, Settings, delivery::Deliveries, reconnection::ReconnectRequests, sets,
+    Client,
+    delivery::Deliveries,
+    reconnection::ReconnectRequests,
+    sets,
+    settings::{ReplacedDownloads, Settings},
 };
 use crate::{Delivery, Direction, Error, Phase, Status, Synchronisation, connection::check_url, mode::Mode};
 
@@ -97,7 +101,7 @@ impl ClientMirrorBuilder {
         let mut synchronisation = self.synchronisation.reporting_to(reporter.clone());
         synchronisation.state.peer.reconnect_requests = ReconnectRequests::new(changes.clone());
         let client = Client::new(synchronisation.observe_store(), self.name, self.interval, changes);
-        let replaced_downloads = Arc::clone(&client.replaced_downloads);
+        let replaced_downloads = Arc::clone(&client.settings.replaced_downloads);
         let deliveries = Arc::clone(&client.deliveries);
 
         let reporter = Arc::new(reporter);

@@ -1,5 +1,8 @@
 //! Plans the tasks of a client's mirror: after a gap, for added filters, and for a full comparison.
 //!
+//! A *gap* is a time without an open subscription, and begins at `State::contact`. A *lookup* is a task that asks the
+//! relay for the deletion requests that name stored events.
+//!
 //! Only the filters that the checkpoint lacks need their whole history. A *full comparison* discards the checkpoint, and
 //! so goes through all events again.
 
@@ -41,10 +44,9 @@ impl Client {
         // The gap lasts until a subscription is open.
         state.subscription.has_gap = !state.subscription.is_open();
 
-        // Downloads were given up while the relay refused everything. It accepts requests again, so a full
-        // comparison is due.
+        // Downloads were given up while the relay refused everything, and it accepts requests again.
         if self.checkpoint.was_locked_out && state.subscription.is_open() {
-            self.checkpoint.compared_at = None;
+            self.checkpoint.make_comparison_due();
         }
 
         if self.is_comparison_due(state, now) {
@@ -60,7 +62,7 @@ impl Client {
 
         let checkpoint = &mut self.checkpoint;
         if mem::take(&mut self.distrusts_log) {
-            checkpoint.compared_at = None;
+            checkpoint.make_comparison_due();
         }
         // Events that were left out are retried by an early comparison, after a pause that doubles.
         if has_left_out && state.catch_up.is_done() {
@@ -171,7 +173,7 @@ impl Client {
     /// parts.
     fn cover_downloads(&mut self, state: &State, now: i64) -> DownloadPlan {
         // From this time on, the mirror sees all deletion requests for its filters.
-        self.listening_since.get_or_insert(now);
+        self.deletions.listening_since.get_or_insert(now);
 
         let subscribed = |filter| sets::restrict(filter, &self.subscribed);
         let filters: Vec<_> = state.filters.iter().flat_map(subscribed).collect();
@@ -183,8 +185,7 @@ impl Client {
     fn plan_downloads(&mut self, state: &mut State, now: i64) {
         state.restart_task();
         let plan = self.cover_downloads(state, now);
-        // The previous time of contact, at which the gap began.
-        let contact = state.contact.replace(now).unwrap_or(now).min(now);
+        let gap_start = state.contact.replace(now).unwrap_or(now).min(now);
 
         // A task whose last step has failed may be why the relay hung up. It is put back on top below, because the
         // progress of other tasks would reset its count of attempts, and it would never be split into smaller requests.
@@ -203,7 +204,7 @@ impl Client {
         }
 
         for filter in plan.resumed.into_iter().rev() {
-            self.plan_gap(&mut state.catch_up, filter, contact..now);
+            self.plan_gap(&mut state.catch_up, filter, gap_start..now);
         }
         state.catch_up.tasks.extend(failing);
     }
@@ -217,7 +218,7 @@ impl Client {
             // Otherwise a lookup is used. It covers all time if the relay refuses the subscription for deletion
             // requests.
             let are_few = requests.authors.is_some() || gap.end - gap.start <= SHORT_GAP;
-            let task = if self.deletion_refusal.is_some() {
+            let task = if self.deletions.refusal.is_some() {
                 withdrawals::lookup_task(&filter, 0)
             } else if are_few {
                 withdrawals::request_task(not_before(requests, since))

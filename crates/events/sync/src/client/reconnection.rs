@@ -9,7 +9,7 @@ use std::mem;
 
 use tokio::sync::watch;
 
-use super::Settings;
+use super::settings::Settings;
 use crate::Failure;
 
 /// The app's requests for a new connection. The default never has one.

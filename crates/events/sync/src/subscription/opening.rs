@@ -98,7 +98,7 @@ impl Synchronisation<'_> {
             subscription.replace_next_part(part, narrowed.filters);
             self.close_gap_if_subscribed();
         } else if let Mode::Client(client) = &mut self.mode
-            && client.deletion_filter.as_ref() == Some(&part.filter)
+            && client.deletions.filter.as_ref() == Some(&part.filter)
             && !client.subscribed.contains(&part.filter)
             && matches!(
                 refusal.cause,
@@ -106,7 +106,7 @@ impl Synchronisation<'_> {
             )
         {
             // The client has added this filter for deletion requests itself. Without it, the app's filters stay live.
-            client.deletion_refusal = Some(refusal.text);
+            client.deletions.refusal = Some(refusal.text);
             subscription.replace_next_part(part, Vec::new());
             self.close_gap_if_subscribed();
         } else if let Mode::Mirror(mirror) = &self.mode
