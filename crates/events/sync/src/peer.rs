@@ -7,8 +7,8 @@
 //! A failed request is either `Failure::Refused`, which leaves the connection usable, or `Failure::Lost`, which needs a
 //! new connection.
 //!
-//! Some relays hang up on a message that is too large, without saying why. `sent_bytes` and `accepted_bytes` tell
-//! whether that may be the cause of a lost connection.
+//! Some relays hang up on a message that is too large, without saying why. `may_be_too_large` tells whether that may
+//! be the cause of a lost connection.
 
 mod authentication;
 mod subscriptions;
@@ -60,9 +60,8 @@ pub(crate) struct Peer {
     pub(crate) session: Option<Session>,
     /// The number of requests so far. Each has its own id, so that a late answer belongs to no other.
     request_count: u64,
-    /// The size of the smallest message in the last request. If even that one exceeds `accepted_bytes`, the request
-    /// may be too large for the relay.
-    sent_bytes: usize,
+    /// The size of the smallest message in the last request.
+    smallest_sent_bytes: usize,
     /// The size of the largest message that the relay has answered. Any relay is assumed to accept 1 KiB.
     pub(crate) accepted_bytes: usize,
     /// The live events since they were last taken.
@@ -148,7 +147,7 @@ impl Peer {
             has_connected: false,
             session: None,
             request_count: 0,
-            sent_bytes: 0,
+            smallest_sent_bytes: 0,
             accepted_bytes: 1024,
             arrived: Vec::new(),
             arrived_bytes: 0,
@@ -171,12 +170,12 @@ impl Peer {
     /// Returns `true` if each message of the last request was larger than any that the relay has answered. Their size
     /// may then be why it hung up.
     pub(crate) fn may_be_too_large(&self) -> bool {
-        self.sent_bytes > self.accepted_bytes
+        self.smallest_sent_bytes > self.accepted_bytes
     }
 
     /// Sends the messages of one request.
     pub(crate) async fn send(&mut self, messages: Vec<String>) -> Result<(), Failure> {
-        self.sent_bytes = messages.iter().map(String::len).min().unwrap_or(0);
+        self.smallest_sent_bytes = messages.iter().map(String::len).min().unwrap_or(0);
         let reconnects = self.reconnect_requests.clone();
         let session = self.session()?;
         session.notice = None;
@@ -197,7 +196,7 @@ impl Peer {
     ///
     /// Pass a `refusal_timeout` for a request that a relay may ignore: silence for that long is then a refusal too.
     /// Without one, silence for `ANSWER_TIMEOUT` counts as a lost connection.
-    pub(crate) async fn answer(
+    pub(crate) async fn await_answer(
         &mut self,
         refusal_timeout: Option<Duration>,
         belongs: impl Fn(&RelayMessage) -> bool,
@@ -235,7 +234,7 @@ impl Peer {
             };
 
             if let Some(answer) = message?.filter(&belongs) {
-                self.accepted_bytes = self.accepted_bytes.max(self.sent_bytes);
+                self.accepted_bytes = self.accepted_bytes.max(self.smallest_sent_bytes);
                 return match answer {
                     RelayMessage::Closed(_, reason) => Err(Failure::Refused(RelayRefusal::of(reason))),
                     answer => Ok(answer),
@@ -302,7 +301,7 @@ impl Peer {
     }
 
     /// The next part of the answer to a `REQ`.
-    pub(crate) async fn next(&mut self, request: &mut Request) -> Result<ResponsePart, Failure> {
+    pub(crate) async fn next_part(&mut self, request: &mut Request) -> Result<ResponsePart, Failure> {
         let belongs = |answer: &RelayMessage| {
             answer.request() == Some(&request.id)
                 && matches!(
@@ -311,7 +310,7 @@ impl Peer {
                 )
         };
 
-        match self.answer(None, belongs).await? {
+        match self.await_answer(None, belongs).await? {
             RelayMessage::Event(_, json) => {
                 request.has_events = true;
                 Ok(ResponsePart::Event(json))

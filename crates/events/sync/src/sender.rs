@@ -33,13 +33,6 @@ const BATCH_LIMITS: PageLimits = PageLimits {
 /// The time limit for each answer. All other work waits meanwhile.
 const OK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The attempts for an event that the relay answers with an error: in a one-shot sync, and in a mirror, where
-/// they take half an hour.
-const ATTEMPTS: u32 = 4;
-const MIRROR_ATTEMPTS: u32 = 13;
-/// The attempts for an event that needs authentication, or whose refusal is not certain.
-const FEW_ATTEMPTS: u32 = 3;
-
 /// The most refused events that are remembered, so that they are not sent and counted again.
 const MAX_REMEMBERED_REFUSALS: usize = 100_000;
 /// The most refused events that a client sends again on a new connection. A full comparison finds the rest.
@@ -61,6 +54,28 @@ enum Attribution {
     Certain,
     /// It is a `NOTICE` or a lost connection.
     Presumed,
+}
+
+/// How often a refused event is sent before it is given up.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RetryPolicy {
+    /// The relay's trouble may pass.
+    Patient,
+    /// The event needs authentication, or the refusal may not concern it.
+    Brief,
+    Never,
+}
+
+impl RetryPolicy {
+    fn attempts(self, mode: &Mode) -> u32 {
+        match self {
+            // These attempts take half an hour.
+            Self::Patient if mode.is_continuous() => 13,
+            Self::Patient => 4,
+            Self::Brief => 3,
+            Self::Never => 1,
+        }
+    }
 }
 
 type Batch = HashMap<EventId, Arc<Event>>;
@@ -114,7 +129,9 @@ impl Synchronisation<'_> {
         let mut unanswered: Batch = events.into_iter().map(|event| (event.id(), event)).collect();
         let is_alone = unanswered.len() == 1;
         let mut feedback = RateLimitFeedback::default();
-        let exchanged = self.exchange(messages, &mut unanswered, &mut feedback).await;
+        let exchanged = self
+            .send_and_handle_oks(messages, &mut unanswered, &mut feedback)
+            .await;
 
         // If the exchange broke off, `refusal` is the reason that applies to the events without an `OK`.
         let (result, refusal) = match exchanged {
@@ -227,7 +244,7 @@ impl Synchronisation<'_> {
     }
 
     /// Sends a batch and handles each `OK`. After an error, `unanswered` holds the events without one.
-    async fn exchange(
+    async fn send_and_handle_oks(
         &mut self,
         messages: Vec<String>,
         unanswered: &mut Batch,
@@ -241,16 +258,17 @@ impl Synchronisation<'_> {
             let is_optional = unanswered.values().all(|event| kind::is_ephemeral(event.kind()));
             let belongs = |answer: &RelayMessage| matches!(answer, RelayMessage::Ok(Some(id), ..) if unanswered.contains_key(id));
             let time_limit = if is_optional { SHORT_TIMEOUT } else { OK_TIMEOUT };
-            let (id, is_accepted, reason) = match self.state.peer.answer(Some(time_limit), belongs).await {
-                Ok(RelayMessage::Ok(Some(id), is_accepted, reason)) => (id, is_accepted, reason),
-                Ok(_) => continue,
-                // `answer` reports a timeout as a refusal. A missing `OK` that was required means a dead
-                // connection.
-                Err(Failure::Refused(silence)) if !silence.is_notice && !is_optional => {
-                    return Err(Failure::Lost("the relay did not answer in time".into()));
-                }
-                Err(failure) => return Err(failure),
-            };
+            let (id, is_accepted, reason) =
+                match self.state.peer.await_answer(Some(time_limit), belongs).await {
+                    Ok(RelayMessage::Ok(Some(id), is_accepted, reason)) => (id, is_accepted, reason),
+                    Ok(_) => continue,
+                    // `await_answer` reports a timeout as a refusal. A missing `OK` that was required means a dead
+                    // connection.
+                    Err(Failure::Refused(silence)) if !silence.is_notice && !is_optional => {
+                        return Err(Failure::Lost("the relay did not answer in time".into()));
+                    }
+                    Err(failure) => return Err(failure),
+                };
             let Some(event) = unanswered.remove(&id) else {
                 continue;
             };
@@ -303,28 +321,23 @@ impl Synchronisation<'_> {
         let id = event.id();
         let reason = self.state.peer.explain(refusal);
 
-        let transient_attempts = if self.mode.is_continuous() {
-            MIRROR_ATTEMPTS
-        } else {
-            ATTEMPTS
-        };
-        // The number of attempts that this refusal allows. A rate limit uses up none, and only delays the event.
-        let attempts = match refusal.cause {
+        let policy = match refusal.cause {
+            // A rate limit uses up no attempt, and only delays the event.
             RefusalCause::Rate if !kind::is_ephemeral(event.kind()) => {
                 feedback.limited.push((id, event.pubkey()));
                 feedback.wait = feedback.wait.max(refusal.wait);
                 self.state.status.waiting_reason = Some(reason);
                 return;
             }
-            RefusalCause::Transient => transient_attempts,
+            RefusalCause::Transient => RetryPolicy::Patient,
             // The relay blames itself (`error:`), or gives no reason.
-            _ if is_certain && refusal.is_error() => transient_attempts,
-            RefusalCause::Auth if self.state.peer.keys.is_some() => FEW_ATTEMPTS,
-            _ if !is_certain => FEW_ATTEMPTS,
-            _ => 1,
+            _ if is_certain && refusal.is_error() => RetryPolicy::Patient,
+            RefusalCause::Auth if self.state.peer.keys.is_some() => RetryPolicy::Brief,
+            _ if !is_certain => RetryPolicy::Brief,
+            _ => RetryPolicy::Never,
         };
 
-        if self.state.outbox.retry(id, attempts) {
+        if self.state.outbox.retry(id, policy.attempts(&self.mode)) {
             if let Some(entry) = self.state.outbox.get(id) {
                 entry.is_sent_alone = !is_certain;
             }
@@ -335,7 +348,7 @@ impl Synchronisation<'_> {
 
         // The next pass sends the event again only if its refusal was both transient and certain. Otherwise an event
         // that makes the relay hang up would cause a new pass, which would send it again, without end.
-        let is_permanent = attempts != transient_attempts || !is_certain;
+        let is_permanent = policy != RetryPolicy::Patient || !is_certain;
         self.record_refusal(id, refusal, &reason, is_permanent);
     }
 

@@ -165,7 +165,7 @@ impl SideReader {
         visit: &mut (dyn FnMut(&Event) + Send),
     ) -> Result<(), Failure> {
         let mut request = self.peer.request(filter).await?;
-        while let ResponsePart::Event(json) = self.peer.next(&mut request).await? {
+        while let ResponsePart::Event(json) = self.peer.next_part(&mut request).await? {
             match Event::parse(&json) {
                 Ok(event) => visit(&event),
                 Err(_) if self.is_stranger => {}

@@ -136,12 +136,7 @@ impl Synchronisation<'_> {
             } else {
                 SAVE_WHEN_IDLE
             };
-            let save_due = self.state.timing.saved_at + save_interval;
-            let is_save_due = save_due <= now;
-            if is_save_due {
-                self.save_sync_position().await?;
-                self.state.timing.saved_at = Instant::now();
-            }
+            let save_check_due = self.save_if_due(now, save_interval).await?;
 
             let result = match due {
                 Some(step) => Box::pin(self.take_step(step)).await,
@@ -152,18 +147,11 @@ impl Synchronisation<'_> {
                     return Ok(());
                 }
                 None => {
-                    // Sleep until the next step, the next pass, the deadline for the relay's overdue answer to a
-                    // reconciliation (NIP-77), or the next save. Right after a save there is nothing new to save, so
-                    // `REPORT_INTERVAL` takes its place.
                     let until = [
                         next.map(|(_, at)| at),
                         pass_due,
                         self.state.catch_up.late_answer_deadline(),
-                        Some(if is_save_due {
-                            now + REPORT_INTERVAL
-                        } else {
-                            save_due
-                        }),
+                        Some(save_check_due),
                     ];
                     self.idle(until.into_iter().flatten().min().unwrap_or(now)).await
                 }
@@ -173,6 +161,18 @@ impl Synchronisation<'_> {
             // A step may finish without ever waiting, and the loop would then starve other tasks.
             tokio::task::coop::consume_budget().await;
         }
+    }
+
+    /// Saves the sync position if the last save is at least `interval` old. Returns the time at which to check again.
+    async fn save_if_due(&mut self, now: Instant, interval: Duration) -> Result<Instant, Error> {
+        let save_due = self.state.timing.saved_at + interval;
+        if save_due > now {
+            return Ok(save_due);
+        }
+        self.save_sync_position().await?;
+        self.state.timing.saved_at = Instant::now();
+        // Right after a save there is nothing new to save.
+        Ok(now + REPORT_INTERVAL)
     }
 
     /// Ends a catch-up that has no tasks left, and begins a pass if one is due. Returns the time of the next pass, if
@@ -189,9 +189,13 @@ impl Synchronisation<'_> {
             }
         }
         // No pass begins while `is_catching_up` is set.
-        self.state.is_catching_up &= !self.state.catch_up.is_done();
+        if self.state.catch_up.is_done() {
+            self.state.is_catching_up = false;
+        }
         let pass_due = self.mode.plan_pass(&mut self.state, &self.options);
-        self.state.is_catching_up |= !self.state.catch_up.is_done();
+        if !self.state.catch_up.is_done() {
+            self.state.is_catching_up = true;
+        }
         Ok(pass_due)
     }
 

@@ -54,7 +54,7 @@ impl Synchronisation<'_> {
             .request(&by_ids(task, ids.iter().copied()))
             .await?;
         for _ in 0..MESSAGES_PER_ID * ids.len() {
-            let ResponsePart::Event(json) = self.state.peer.next(&mut request).await? else {
+            let ResponsePart::Event(json) = self.state.peer.next_part(&mut request).await? else {
                 break;
             };
             // The id of an event that cannot be parsed stays in `asked`, as if the relay had not sent the event.
@@ -100,7 +100,7 @@ impl Synchronisation<'_> {
                     .request(&by_ids(task, missing.iter().copied()))
                     .await?;
                 for _ in 0..MESSAGES_PER_ID * before {
-                    let ResponsePart::Event(json) = self.state.peer.next(&mut request).await? else {
+                    let ResponsePart::Event(json) = self.state.peer.next_part(&mut request).await? else {
                         break;
                     };
                     times.extend(

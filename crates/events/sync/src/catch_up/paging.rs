@@ -5,6 +5,9 @@
 //! Any relay may cap its answer, so a page *settles* only the time after its oldest second: in that range, all the
 //! relay's events are known. For example, a page with events from the seconds 90 to 100 settles the time from 91 on.
 //! The next task has `until = 90`, because that second may have more events.
+//!
+//! Some relays treat `since` and `until` as exclusive. That next task finds them out, because it must get an event at
+//! its `until` again. Their requests are then widened by a second at each end.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -111,15 +114,7 @@ impl Synchronisation<'_> {
             return Ok(());
         }
 
-        if page.hints.needs_auth && task.direction.downloads() {
-            self.state.status.needs_key = true;
-            self.note_possible_gap(
-                "the relay may have more events for a client that authenticates as their author or recipient",
-            );
-        }
-        if page.times.is_empty() && page.unexpected > 0 {
-            self.note_possible_gap("the relay answered with events that are invalid or were not asked for, so older ones may be missing");
-        }
+        self.note_gaps_of_page(task, &page);
 
         let has_enough = filter.limit.is_some_and(|limit| page.times.len() as u64 >= limit);
         // `oldest` is `None` if nothing remains to be read: the page is empty, the relay says that it is finished,
@@ -149,10 +144,10 @@ impl Synchronisation<'_> {
                 }
                 Division {
                     settled: filter.clone().since(second),
-                    successors: self.after_second(task, second, &page, size).await?,
+                    successors: self.tasks_after_second(task, second, &page, size).await?,
                 }
             }
-            Some(oldest) => self.after_page(task, oldest, &page),
+            Some(oldest) => self.divide_at_oldest(task, oldest, &page),
         };
 
         // The relay lacks every stored event in the settled range that was not on the page.
@@ -162,8 +157,20 @@ impl Synchronisation<'_> {
         Ok(())
     }
 
+    fn note_gaps_of_page(&mut self, task: &Task, page: &Page) {
+        if page.hints.needs_auth && task.direction.downloads() {
+            self.state.status.needs_key = true;
+            self.note_possible_gap(
+                "the relay may have more events for a client that authenticates as their author or recipient",
+            );
+        }
+        if page.times.is_empty() && page.unexpected > 0 {
+            self.note_possible_gap("the relay answered with events that are invalid or were not asked for, so older ones may be missing");
+        }
+    }
+
     /// Divides a task at `oldest`, the page's oldest second, which may have more events and is therefore read again.
-    fn after_page(&mut self, task: &Task, oldest: i64, page: &Page) -> Division {
+    fn divide_at_oldest(&mut self, task: &Task, oldest: i64, page: &Page) -> Division {
         let mut older = task.filter.clone().until(oldest);
         // The events of the second `oldest` will come again, so only the newer ones use up the limit.
         older.limit = older
@@ -199,7 +206,7 @@ impl Synchronisation<'_> {
     ///
     /// One task covers the earlier seconds. If `second` may have more events, two more tasks read it again with
     /// narrower filters. Each has half of the filter's longest list, such as its authors.
-    async fn after_second(
+    async fn tasks_after_second(
         &mut self,
         task: &Task,
         second: i64,
@@ -264,7 +271,7 @@ impl Synchronisation<'_> {
         let mut page = Page::default();
         let mut last = i64::MAX;
         for _ in 0..=PAGE_MAX {
-            let json = match self.state.peer.next(&mut request).await? {
+            let json = match self.state.peer.next_part(&mut request).await? {
                 ResponsePart::Event(json) => json,
                 ResponsePart::End(hints) => {
                     page.hints = hints;

@@ -325,7 +325,11 @@ impl Synchronisation<'_> {
                 && matches!(answer, RelayMessage::NegMsg(..) | RelayMessage::Closed(..))
         };
         let overdue_after = self.state.catch_up.overdue_after(&self.mode);
-        let Ok(answer) = timeout(overdue_after, self.state.peer.answer(refusal_timeout, belongs)).await
+        let Ok(answer) = timeout(
+            overdue_after,
+            self.state.peer.await_answer(refusal_timeout, belongs),
+        )
+        .await
         else {
             self.state.leave_unanswered(id);
             return Err(Failure::Overdue);

@@ -25,6 +25,8 @@ use crate::{
 const ATTEMPTS: u32 = 8;
 /// The attempts of a reconciliation, since pages can do its work too.
 pub(super) const RECONCILIATION_ATTEMPTS: u32 = 3;
+/// The attempts of a request whose size has probably made the relay hang up.
+const TOO_LARGE_ATTEMPTS: u32 = 3;
 /// The number of consecutive refusals after which filters are no longer narrowed. This leaves room to spare, since
 /// about 40 bisections reduce any range of time to one second.
 const MAX_NARROWINGS: u32 = 80;
@@ -125,27 +127,32 @@ impl CatchUp {
                 limits.message_bytes = (before / 4).max(MESSAGE_MIN);
                 limits.message_bytes < before
             }
-            FailedRequest::Page => {
-                let is_refused = cause == ShrinkCause::Refusal;
-                let before = task.page_size.unwrap_or(limits.page_size);
-                limits.page_size = limits
-                    .page_size
-                    .min(before / if is_refused { 2 } else { 4 })
-                    .max(1);
-                if is_refused && before == 1 {
-                    // The relay has refused even a limit of 1, so the limit was not the reason.
-                    limits.page_size = DEFAULT_PAGE_SIZE;
-                    limits.page_max = PAGE_MAX;
-                } else if is_refused || task.page_size.is_some() {
-                    // Lower the upper bound too, so that neither growth nor a raised limit repeats the failure.
-                    limits.page_max = (before / 2).max(1);
-                    if let Some(current) = self.tasks.last_mut() {
-                        current.page_size = None;
-                    }
-                }
-                before > 1
+            FailedRequest::Page => self.shrink_page(task, cause),
+        }
+    }
+
+    /// Lowers `page_size`, the limit of the next page, and possibly `page_max`, up to which that limit can grow again.
+    fn shrink_page(&mut self, task: &Task, cause: ShrinkCause) -> bool {
+        let limits = &mut self.limits;
+        let is_refused = cause == ShrinkCause::Refusal;
+        let before = task.page_size.unwrap_or(limits.page_size);
+        limits.page_size = limits
+            .page_size
+            .min(before / if is_refused { 2 } else { 4 })
+            .max(1);
+        if is_refused && before == 1 {
+            // The relay has refused even a limit of 1, so the limit was not the reason.
+            limits.page_size = DEFAULT_PAGE_SIZE;
+            limits.page_max = PAGE_MAX;
+        } else if is_refused || task.page_size.is_some() {
+            // Lower the upper bound too, so that neither growth nor a raised limit repeats the failure.
+            limits.page_max = (before / 2).max(1);
+            // `task` is a copy of the current task.
+            if let Some(current) = self.tasks.last_mut() {
+                current.page_size = None;
             }
         }
+        before > 1
     }
 }
 
@@ -190,17 +197,8 @@ impl Synchronisation<'_> {
             refusal.cause = RefusalCause::Permanent;
         }
 
-        // A rate limit uses no attempt either. It has a back-off of its own, unless the relay names a wait.
         if refusal.cause == RefusalCause::Rate {
-            if refusal.is_about_subscriptions() {
-                // The relay allows no request beside a mirror's subscription, so the mirror closes that and polls.
-                self.state.yield_subscription(&refusal);
-            }
-            self.state.catch_up.not_before = Instant::now()
-                + refusal
-                    .wait
-                    .unwrap_or_else(|| self.state.catch_up.rate_backoff.pause());
-            self.state.last_refusal = Some(refusal.text);
+            self.pause_for_rate_limit(refusal);
             return Ok(());
         }
 
@@ -231,6 +229,19 @@ impl Synchronisation<'_> {
         Ok(())
     }
 
+    /// Delays the next step, which uses no attempt. A rate limit has a back-off of its own, unless the relay names a wait.
+    fn pause_for_rate_limit(&mut self, refusal: RelayRefusal) {
+        if refusal.is_about_subscriptions() {
+            // The relay allows no request beside a mirror's subscription, so the mirror closes that and polls.
+            self.state.yield_subscription(&refusal);
+        }
+        self.state.catch_up.not_before = Instant::now()
+            + refusal
+                .wait
+                .unwrap_or_else(|| self.state.catch_up.rate_backoff.pause());
+        self.state.last_refusal = Some(refusal.text);
+    }
+
     /// Handles a lost connection. Some relays hang up instead of refusing, so this shrinks the next request if the last
     /// one may have been the cause. It gives the task up after its last attempt, or sooner if the request was probably
     /// too large.
@@ -251,7 +262,7 @@ impl Synchronisation<'_> {
         // This call only counts the attempt.
         self.state.catch_up.attempts.pause();
         let max_attempts = if is_too_large && request != FailedRequest::Fetch {
-            RECONCILIATION_ATTEMPTS
+            TOO_LARGE_ATTEMPTS
         } else {
             request.max_attempts()
         };

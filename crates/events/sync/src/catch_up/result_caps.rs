@@ -131,7 +131,7 @@ impl Synchronisation<'_> {
         match self
             .state
             .peer
-            .answer(Some(2 * SHORT_TIMEOUT), |answer| answer.request() == Some(&id))
+            .await_answer(Some(2 * SHORT_TIMEOUT), |answer| answer.request() == Some(&id))
             .await
         {
             Ok(RelayMessage::Count(_, count)) => Ok(count),

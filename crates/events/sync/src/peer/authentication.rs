@@ -66,7 +66,7 @@ impl Peer {
         )])
         .await?;
 
-        let answer = self.answer(
+        let answer = self.await_answer(
             Some(SHORT_TIMEOUT),
             |answer| matches!(answer, RelayMessage::Ok(id, ..) if *id == Some(event.id())),
         );

@@ -20,7 +20,7 @@ impl Peer {
         let mut request = self.request(&filter.clone().limit(1)).await?;
         let deadline = Instant::now() + ANSWER_TIMEOUT;
         while Instant::now() < deadline {
-            match self.next(&mut request).await {
+            match self.next_part(&mut request).await {
                 Ok(ResponsePart::Event(json)) if self.arrived_bytes < MAX_ARRIVED_BYTES => {
                     self.arrived_bytes += json.len();
                     self.arrived.push(json);
