@@ -5,7 +5,7 @@
 //!
 //! A *repeat* is what RFC 1951 calls a length and distance pair, and a *literal* is a byte that is written as it is.
 //!
-//! The input is a list of [`Token`]s from the search in `context.rs`. A symbol's *weight* is its
+//! The input is a list of [`Token`]s from `search.rs`. A symbol's *weight* is its
 //! expected frequency. Lengths and distances are written as a *class*, which has a code, and *extra
 //! bits*, which select a value within the class.
 

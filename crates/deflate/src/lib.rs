@@ -4,5 +4,6 @@
 
 mod block;
 mod context;
+mod search;
 
 pub use self::context::{CompressionOptions, Context, WINDOW_MAX};
