@@ -300,8 +300,10 @@ async fn with_timeout<T>(url: &str, read: impl Future<Output = io::Result<T>>) -
 
 /// Connects to the host of a URL, and sends the request to upgrade to WebSocket.
 async fn begin_handshake(url: &str, request: &str) -> anyhow::Result<TcpStream> {
-    let Address { host, port, .. } = Address::of(url)?;
-    let address = format!("{host}{port}");
+    let Address {
+        host, default_port, ..
+    } = Address::of(url)?;
+    let address = format!("{host}{default_port}");
     let mut stream = TcpStream::connect(&address)
         .await
         .with_context(|| format!("cannot connect to {url}"))?;
@@ -314,8 +316,8 @@ async fn begin_handshake(url: &str, request: &str) -> anyhow::Result<TcpStream> 
 struct Address<'a> {
     /// The host, with the port if the URL has one.
     host: &'a str,
-    /// The default port with its colon, if the URL has none.
-    port: &'static str,
+    /// `:80` if the URL has no port, and otherwise empty.
+    default_port: &'static str,
     /// The path without its first slash.
     path: &'a str,
 }
@@ -326,8 +328,12 @@ impl<'a> Address<'a> {
             .strip_prefix("ws://")
             .with_context(|| format!("cannot measure {url}: only ws:// URLs are supported"))?;
         let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
-        let port = if host.contains(':') { "" } else { ":80" };
-        Ok(Self { host, port, path })
+        let default_port = if host.contains(':') { "" } else { ":80" };
+        Ok(Self {
+            host,
+            default_port,
+            path,
+        })
     }
 }
 

@@ -82,8 +82,8 @@ struct Wrapper {
     entries_before: u64,
     /// The range of its text, if it is an object that fits into the window.
     text: Option<Range<usize>>,
-    /// True until a value other than an event is found in it.
-    is_empty: bool,
+    /// True once a value other than an event is found in it.
+    has_other_value: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -198,7 +198,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
         match self.window.parse::<EventKeys>(self.sink)? {
             Parsed::Value(keys, length) if keys.is_event() => self.emit_event(length),
             Parsed::Value(_, length) => {
-                self.open_wrapper(WrapperKind::Object, Some(self.window.next(length)))
+                self.open_wrapper(WrapperKind::Object, Some(self.window.range_ahead(length)))
             }
             // An object that does not fit into the window can still be searched as a wrapper.
             Parsed::TooLong if !self.window.begins_like_event() => {
@@ -216,8 +216,10 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
 
     /// Passes the next `length` bytes to the sink as an event.
     fn emit_event(&mut self, length: usize) -> io::Result<()> {
-        self.sink
-            .add(self.window.line(), Ok(self.window.text(self.window.next(length))))?;
+        self.sink.add(
+            self.window.line(),
+            Ok(self.window.text(self.window.range_ahead(length))),
+        )?;
         self.skip_event(length);
         Ok(())
     }
@@ -250,22 +252,21 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
             )));
         }
 
-        self.note_value();
+        self.note_other_value();
         self.wrappers.push(Wrapper {
             line: self.window.line(),
             kind,
             entries_before: self.entries,
             text,
-            is_empty: true,
+            has_other_value: false,
         });
         self.window.skip(1);
         Ok(())
     }
 
-    /// Marks the innermost wrapper as not empty.
-    fn note_value(&mut self) {
+    fn note_other_value(&mut self) {
         if let Some(wrapper) = self.wrappers.last_mut() {
-            wrapper.is_empty = false;
+            wrapper.has_other_value = true;
         }
     }
 
@@ -303,7 +304,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
             }
             // Other messages and empty arrays are not expected to have events.
             (WrapperKind::OtherMessage, _) => Ok(()),
-            (WrapperKind::Array, _) if wrapper.is_empty => Ok(()),
+            (WrapperKind::Array, _) if !wrapper.has_other_value => Ok(()),
             _ if self.wrappers.is_empty() => {
                 self.report_invalid(wrapper.line, "there is no event in this JSON")
             }
@@ -323,7 +324,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
             }
         };
 
-        let text = self.window.text(self.window.next(length));
+        let text = self.window.text(self.window.range_ahead(length));
         if text.starts_with(b"\"{")
             && let Ok(json) = serde_json::from_slice::<String>(text)
             && serde_json::from_str(&json)
@@ -350,12 +351,12 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
         if is_verb
             && let Some(wrapper) = self.wrappers.last_mut()
             && wrapper.kind == WrapperKind::Array
-            && wrapper.is_empty
+            && !wrapper.has_other_value
             && wrapper.entries_before == self.entries
         {
             wrapper.kind = kind;
         }
-        self.note_value();
+        self.note_other_value();
         self.window.skip(length);
         Ok(())
     }
@@ -374,7 +375,7 @@ impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
             .take_while(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(byte))
             .count();
         if !self.wrappers.is_empty() && serde_json::from_slice::<IgnoredAny>(&text[..literal]).is_ok() {
-            self.note_value();
+            self.note_other_value();
             self.window.skip(literal);
             return Ok(());
         }

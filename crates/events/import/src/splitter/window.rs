@@ -75,7 +75,7 @@ impl<R: Read> Window<R> {
 
     /// The buffer's range of the next `length` bytes, to pass to `text`. It stays valid until more input is read, which
     /// never happens inside a value that was parsed whole.
-    pub(super) fn next(&self, length: usize) -> Range<usize> {
+    pub(super) fn range_ahead(&self, length: usize) -> Range<usize> {
         self.at..self.at + length
     }
 
