@@ -40,7 +40,10 @@ A first screen is what an app asks for when it opens: the user's own lists, then
 the user follows, and then their profiles, the reactions to their notes, and the user's notifications.
 
 The relay of --url and the store of --store must have the corpus already, and keep the notes that are written. Without \
-both, the corpus is imported into a new store.")]
+both, the corpus is imported into a new store.
+
+With --community, the store of --store stays closed afterwards, and its only reader is a key that anyone can \
+derive. Name a store that has no other use.")]
 pub(crate) struct AppArgs {
     #[command(flatten)]
     target: Target,
