@@ -1,7 +1,7 @@
 //! Compresses the messages of one connection, and decides which earlier text each part of a message may repeat.
 //!
 //! The *history* is the latest messages, which the client has inflated too. `search.rs` finds repeats in it, and
-//! `block.rs` encodes the result.
+//! `block.rs` encodes the result. An *index* is an offset into the history.
 //!
 //! A *private* message is one that strangers must not read. If it were compressed against text that a stranger has
 //! written, its size would reveal whether the two match, as in the CRIME attack. So it takes from earlier messages only
@@ -92,6 +92,7 @@ impl Context {
                 self.search
                     .find_repeats(&self.history, searched, CopySource::AllHistory, options);
             }
+            // Any other message is compared only with itself.
             None => self
                 .search
                 .find_repeats(&self.history, start..end, CopySource::SameRange, options),
