@@ -64,7 +64,7 @@ pub(crate) struct Jobs {
     pub(crate) steps: Steps,
     pub(crate) idempotency_keys: idempotency::IdempotencyKeys,
     /// The queues whose listeners must be woken at the end of this operation, because a job has a new `run_at`.
-    pub(crate) woken: Vec<Name>,
+    pub(crate) queues_to_wake: Vec<Name>,
 }
 
 /// A job with the state that only the engine sees.
@@ -84,21 +84,32 @@ pub(crate) struct Row {
     extras: JobExtras,
     /// `true` if the queue kept a journal when the job was enqueued.
     in_journal: bool,
-    /// In a fair queue, keys and tenants take turns: once a job has a place, the next claim moves it behind the ready
-    /// jobs (CQ-14). This is the number of that claim, or 0 if the job has not been moved. It is -1 after the job has lost
-    /// its turn, and needs another.
-    fair_round: i64,
+    turn: Turn,
+    /// True once a claim has ended with a snooze or after a saved step. Such a job keeps the place of its serial key,
+    /// and a repeat can neither replace nor postpone it (CJ-12).
+    has_begun: bool,
     /// The names of the steps whose values would wake the sleeping job, one in each line.
-    ///
-    /// This is also the flag for a job that has begun (CJ-12). It is `None` until a claim ends with a snooze or after a
-    /// saved step. An empty string means that the job has begun, and waits for no step.
-    sleeps_on: Option<String>,
+    sleeps_on: String,
     /// The progress that the job's handler has reported last, as JSON.
     progress: Option<String>,
     /// Set if the job's previous claim has ended with a crash. A last attempt after a crash runs alone (CJ-21).
     crash: Option<Crash>,
     /// True if the job's latest claim was made ahead of a free slot (CQ-40).
     is_claimed_ahead: bool,
+}
+
+/// In a fair queue, keys and tenants take turns: once a job has a place, the next claim gives it a turn, which moves it
+/// behind the ready jobs (CQ-14). Jobs with the same priority and start time are claimed in the order of this type.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Turn {
+    /// The job has had a turn, and needs another. It keeps the place of its serial key, because the turn may have moved
+    /// its start behind that of a later job.
+    Lost,
+    NotGiven,
+    /// The job keeps its places. `round` is the number of the queue's claim that gave the turn.
+    Given {
+        round: i64,
+    },
 }
 
 #[derive(Clone)]
@@ -150,14 +161,14 @@ impl Jobs {
             .rows
             .get(&id)
             .filter(|row| row.job.state == JobState::Pending && row.job.run_at > now)?;
-        row.sleeps_on.as_ref()
+        row.has_begun.then_some(&row.sleeps_on)
     }
 
     /// Makes a sleeping or scheduled job ready now.
     pub(crate) fn wake(&mut self, id: i64, now: i64) {
         if let Some(row) = self.rows.get_mut(&id) {
             row.job.run_at = now;
-            self.woken.push(row.job.queue.clone());
+            self.queues_to_wake.push(row.job.queue.clone());
         }
     }
 
@@ -282,12 +293,17 @@ impl Row {
             serial,
             extras: new.extras,
             in_journal: false,
-            fair_round: 0,
-            sleeps_on: None,
+            turn: Turn::NotGiven,
+            has_begun: false,
+            sleeps_on: String::new(),
             progress: None,
             crash: None,
             is_claimed_ahead: false,
         }
+    }
+
+    fn has_turn(&self) -> bool {
+        matches!(self.turn, Turn::Given { .. })
     }
 
     /// True if it needs a place of a serial key or a tenant.

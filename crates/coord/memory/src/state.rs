@@ -37,7 +37,12 @@ impl State {
         let before = self.jobs.journal_snapshot();
         let value = work(self);
         self.jobs.settle_steps(now);
-        wakes.extend(self.jobs.woken.drain(..).map(|queue| channels::queue(&queue)));
+        wakes.extend(
+            self.jobs
+                .queues_to_wake
+                .drain(..)
+                .map(|queue| channels::queue(&queue)),
+        );
         for (queue, change) in self.jobs.changes_since(&before) {
             self.add_to_journal(&queue, &change, now, wakes);
         }

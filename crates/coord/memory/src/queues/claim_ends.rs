@@ -34,7 +34,7 @@ impl Jobs {
     /// Ends a valid claim and gives the attempt back, as if the claim had not been made.
     fn release(&mut self, id: i64) {
         let Some(row) = self.rows.get(&id) else { return };
-        let is_first = row.job.attempts == 1 && row.sleeps_on.is_none() && !self.steps.has_begun(id);
+        let is_first = row.job.attempts == 1 && !row.has_begun && !self.steps.has_begun(id);
         // A job that has not begun gets its unique key back, unless another job has taken it (CJ-12).
         let key = row.former_unique.clone().filter(|unique| {
             is_first
@@ -55,8 +55,8 @@ impl Jobs {
             row.end_claim(true);
             row.job.attempts -= 1;
             row.job.run_at = until;
-            row.sleeps_on = Some(sleeps_on);
-            self.woken.push(row.job.queue.clone());
+            row.sleeps_on = sleeps_on;
+            self.queues_to_wake.push(row.job.queue.clone());
         }
     }
 
@@ -86,7 +86,7 @@ impl Jobs {
 
     /// Returns whether the claim is valid, and if so locks its job for the transaction that acknowledges it. The commit
     /// then calls `finish`.
-    pub(crate) fn ack_in_transaction(&mut self, queue: &Name, claim: &Claim, now: i64) -> bool {
+    pub(crate) fn lock_if_claimed(&mut self, queue: &Name, claim: &Claim, now: i64) -> bool {
         let is_valid = self.claimed_job(queue, claim, now).is_some();
         if is_valid {
             self.set_locked(claim.id, true);
@@ -141,11 +141,12 @@ impl Jobs {
 }
 
 impl Row {
-    /// Makes the job pending, and gives up its tenant's place. `has_begun` marks the job as begun, in `sleeps_on`.
+    /// Makes the job pending, and gives up its tenant's place.
     fn end_claim(&mut self, has_begun: bool) {
         make_pending(&mut self.job);
         self.crash = None;
-        self.sleeps_on = (has_begun || self.sleeps_on.is_some()).then(String::new);
+        self.has_begun |= has_begun;
+        self.sleeps_on.clear();
         if self.extras.tenant.is_some() {
             self.lose_turn();
         }

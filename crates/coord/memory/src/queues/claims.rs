@@ -14,7 +14,7 @@ use esker_coord_api::{
     is_claim_expired, is_claimable, is_spared,
 };
 
-use super::{Jobs, Row};
+use super::{Jobs, Row, Turn};
 
 /// The unexpired claims of a queue.
 pub(super) struct ValidClaims {
@@ -53,7 +53,7 @@ impl Jobs {
         }
         claimable.sort_by_key(|row| {
             let (priority, run_at, id) = claim_sort_key(&row.job);
-            (priority, run_at, row.fair_round, id)
+            (priority, run_at, row.turn, id)
         });
         let mut ready = Budget::new(room)
             .take(claimable.iter().map(|row| (&row.job, row.crash)), |(job, _)| {
@@ -154,11 +154,11 @@ impl Jobs {
 
         for row in self
             .rows_mut(queue)
-            .filter(|row| row.fair_round > 0 && row.job.state == JobState::Pending)
+            .filter(|row| row.has_turn() && row.job.state == JobState::Pending)
         {
             // The start of a job that was retried or snoozed is a real delay, and must stay. A tenant's job loses its
             // turn when its claim ends, so its start always comes from the turn.
-            if row.extras.tenant.is_some() || row.job.attempts == 0 && row.sleeps_on.is_none() {
+            if row.extras.tenant.is_some() || row.job.attempts == 0 && !row.has_begun {
                 row.job.run_at = row.job.run_at.min(now);
             }
         }
@@ -214,9 +214,11 @@ fn give_turns(claimable: &mut [&mut Row], gate: &Gate, now: i64) {
     claimable.sort_by_key(|row| row.job.run_at);
     let without_turn = claimable
         .iter_mut()
-        .filter(|row| row.needs_place() && row.fair_round <= 0 && row.job.state == JobState::Pending);
+        .filter(|row| row.needs_place() && !row.has_turn() && row.job.state == JobState::Pending);
     for row in without_turn.take(MAX_TURNS_PER_CLAIM) {
         row.job.run_at = now;
-        row.fair_round = gate.round + 1;
+        row.turn = Turn::Given {
+            round: gate.round + 1,
+        };
     }
 }

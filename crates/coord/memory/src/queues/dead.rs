@@ -5,7 +5,7 @@ use esker_coord_api::{
     last_attempt_error, last_error,
 };
 
-use super::{Jobs, Row, UniqueKey, claim_ends::make_pending};
+use super::{Jobs, Row, Turn, UniqueKey, claim_ends::make_pending};
 
 impl Jobs {
     /// Marks the `wanted` jobs as dead that have expired or used all attempts, and deletes the `wanted` dead jobs
@@ -54,9 +54,10 @@ impl Jobs {
             let row = self.rows.get_mut(&id).expect("it was just found");
             row.unique = unique;
             row.former_unique = None;
-            row.fair_round = 0;
+            row.turn = Turn::NotGiven;
             // A job that has kept its serial key counts as begun, so that it goes first.
-            row.sleeps_on = row.holds_key().then(String::new);
+            row.has_begun = row.holds_key();
+            row.sleeps_on.clear();
             row.crash = None;
 
             let job = &mut row.job;
@@ -79,17 +80,17 @@ impl Jobs {
     /// Marks a redriven job with a unique key as begun if it has steps. Like a running job, it then gives up the key
     /// unless it keeps the key while it runs (CI-02).
     fn mark_begun(&mut self, id: i64) {
-        let has_begun = self.steps.has_begun(id);
+        let has_steps = self.steps.has_begun(id);
         if let Some(row) = self
             .rows
             .get_mut(&id)
-            .filter(|row| (has_begun || row.sleeps_on.is_some()) && row.unique.is_some())
+            .filter(|row| (has_steps || row.has_begun) && row.unique.is_some())
         {
             row.former_unique = row.unique.take_if(|unique| !unique.lasts_until_done);
             // A job with a serial key is not marked as begun, because a job that has begun counts as having a place of
             // its key.
             if row.serial.is_none() {
-                row.sleeps_on = Some(String::new());
+                row.has_begun = true;
             }
         }
     }
@@ -144,7 +145,7 @@ impl Jobs {
             }
         }
         let frees_place = dead.iter().any(|job| self.rows[&job.id].needs_place());
-        self.woken.extend(frees_place.then(|| queue.clone()));
+        self.queues_to_wake.extend(frees_place.then(|| queue.clone()));
         dead
     }
 }

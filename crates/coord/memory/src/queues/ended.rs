@@ -77,7 +77,7 @@ impl Jobs {
         let mut deleted = 0;
         for (id, row) in self.rows.extract_if(ids, is_deleted).take(limit) {
             self.removals.note(id, false);
-            self.woken.extend(row.holds_key().then(|| queue.clone()));
+            self.queues_to_wake.extend(row.holds_key().then(|| queue.clone()));
             deleted += 1;
         }
         deleted

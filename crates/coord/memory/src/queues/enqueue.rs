@@ -4,7 +4,7 @@
 
 use esker_coord_api::{CheckedJob, JobState, Name, Repeat};
 
-use super::{Jobs, Row};
+use super::{Jobs, Row, Turn};
 
 /// The result of deduplicating a new job by its unique key.
 pub(crate) enum Placement {
@@ -83,7 +83,7 @@ impl Jobs {
         };
 
         // Only a job that has not begun can be replaced or postponed.
-        let waits = other.job.state == JobState::Pending && other.sleeps_on.is_none();
+        let waits = other.job.state == JobState::Pending && !other.has_begun;
         let holder = other.job.id;
         match job.keys.on_repeat {
             Repeat::Replace if waits => Placement::New {
@@ -145,7 +145,7 @@ impl Jobs {
                 {
                     row.job.run_at = *run_at;
                     row.job.expires_at = *expires_at;
-                    row.fair_round = 0;
+                    row.turn = Turn::NotGiven;
                 }
             }
         }

@@ -107,7 +107,7 @@ impl Jobs {
             serial_limit: row.serial.as_ref().map(|serial| serial.limit),
             options: Some(row.extras.clone()),
             in_journal: row.in_journal && done_at.is_none(),
-            sleeps_on: row.sleeps_on.clone(),
+            sleeps_on: row.has_begun.then(|| row.sleeps_on.clone()),
             progress: row.progress.clone(),
             crash: row.crash.filter(|_| row.job.state != JobState::Dead),
             ..JobFacts::default()

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use esker_coord_api::{Job, JobState, MAX_UNUSED_PLACES, Name};
 
-use super::{Jobs, Row, SerialKey};
+use super::{Jobs, Row, SerialKey, Turn};
 
 impl Row {
     /// The tenant and its limit. Only jobs that agree in both count together.
@@ -13,10 +13,11 @@ impl Row {
         self.extras.tenant.as_ref().zip(self.extras.tenant_limit)
     }
 
-    /// Makes the job compete for its tenant's places again. A turn may have moved its start, so the round -1 keeps its serial
-    /// key from going to a later job.
+    /// Makes the job compete for its tenant's places again.
     pub(super) fn lose_turn(&mut self) {
-        self.fair_round = -i64::from(self.fair_round != 0);
+        if self.has_turn() {
+            self.turn = Turn::Lost;
+        }
     }
 }
 
@@ -37,7 +38,7 @@ impl Jobs {
 
     /// The jobs that lack a place of their tenant. Those in `behind_key` wait for their serial key, and do not compete.
     fn behind_tenant(&self, queue: &Name, behind_key: &BTreeSet<i64>) -> BTreeSet<i64> {
-        let has_no_turn = |row: &Row| row.job.state == JobState::Pending && row.fair_round <= 0;
+        let has_no_turn = |row: &Row| row.job.state == JobState::Pending && !row.has_turn();
 
         let mut tenants: BTreeMap<_, Vec<&Row>> = BTreeMap::new();
         for row in self.sharing_keys(queue) {
@@ -71,7 +72,7 @@ impl Jobs {
             match row.job.state {
                 JobState::Dead => *started += usize::from(row.holds_key()),
                 JobState::Pending
-                    if row.job.attempts == 0 && row.fair_round == 0 && row.sleeps_on.is_none() =>
+                    if row.job.attempts == 0 && row.turn == Turn::NotGiven && !row.has_begun =>
                 {
                     open.push(&row.job);
                 }
@@ -159,7 +160,9 @@ impl Jobs {
         for holder in holders {
             if let Some(taker) = self.takers(queue, now).get(holder) {
                 self.rows.entry(*holder).and_modify(Row::lose_turn);
-                self.rows.entry(*taker).and_modify(|row| row.fair_round = 1);
+                self.rows
+                    .entry(*taker)
+                    .and_modify(|row| row.turn = Turn::Given { round: 1 });
                 has_taken = true;
             }
         }

@@ -1,7 +1,12 @@
 //! The operations of a [transaction](super).
 //!
-//! Each first holds the resources on which its result depends. It then previews that result on a clone of the state, locks
-//! the jobs that must stay as they are, and records the change for the commit.
+//! An operation leaves the committed data as it is. It takes up to four steps, in this order:
+//!
+//! 1. It *holds* the resources on which its result depends, and waits if another transaction has them.
+//! 2. It *previews* its result on a clone of the committed state that includes the transaction's earlier changes.
+//! 3. It *locks* the jobs that must stay as they are, so that no worker claims them.
+//! 4. It *records* the change as a closure, with the channel to wake. Each later preview runs that closure again, and so
+//!    does the commit.
 
 use std::{collections::BTreeSet, future::ready, ops::RangeInclusive};
 
@@ -31,7 +36,7 @@ impl MemoryTransaction {
     }
 
     /// Records events, and returns their positions among the transaction's events in this stream, counted from 1.
-    fn append(&mut self, stream: Name, events: Vec<NewEvent>) -> Result<RangeInclusive<i64>> {
+    fn record_events(&mut self, stream: Name, events: Vec<NewEvent>) -> Result<RangeInclusive<i64>> {
         let now = self.shared.clock.now();
         let count = i64::try_from(events.len()).unwrap_or(i64::MAX);
         let wake = channels::stream(&stream);
@@ -63,9 +68,10 @@ impl MemoryTransaction {
         let placement = match job.keys.unique() {
             None => Placement::New { replaced: None },
             Some(_) => {
-                let mut own = state.clone();
-                self.apply(&mut own);
-                own.jobs.placement(queue, &job, now)
+                // `preview` would release the state before the key's holder is locked.
+                let mut preview = state.clone();
+                self.apply(&mut preview);
+                preview.jobs.placement(queue, &job, now)
             }
         };
 
@@ -130,18 +136,18 @@ impl EngineEffects for MemoryTransaction {
         // An acknowledgement succeeds if the claim is valid, and the transaction has not acknowledged the job before.
         let ack = |claim: &Claim| {
             let jobs = &mut self.shared.state().jobs;
-            let is_new = !self.acked.contains(&claim.id) && jobs.ack_in_transaction(&queue, claim, now);
-            self.acked.extend(is_new.then_some(claim.id));
-            is_new
+            let is_acked = !self.acked.contains(&claim.id) && jobs.lock_if_claimed(&queue, claim, now);
+            self.acked.extend(is_acked.then_some(claim.id));
+            is_acked
         };
         let acked: Vec<bool> = claims.iter().map(ack).collect();
 
         // The queue is woken only if a concurrency limit makes other jobs wait for the end of one of these.
         let ids = self.acked.clone();
-        let wake = ids
+        let frees_capacity = ids
             .iter()
             .any(|id| self.shared.state().jobs.counts_against_limit(*id));
-        let recorded = self.record(wake.then(|| channels::queue(&queue)), move |state| {
+        let recorded = self.record(frees_capacity.then(|| channels::queue(&queue)), move |state| {
             for id in &ids {
                 state.jobs.finish(*id, now);
             }
@@ -186,13 +192,13 @@ impl EngineEffects for MemoryTransaction {
             self.hold(Resource::Stream(stream.clone())).await?;
             // Nobody else can publish to the stream until this transaction ends, so its events will follow `last`.
             let last = self.shared.state().streams.last(&stream);
-            let numbers = self.append(stream, events)?;
-            Ok(numbers.map(|number| last + number).collect())
+            let positions = self.record_events(stream, events)?;
+            Ok(positions.map(|position| last + position).collect())
         })
     }
 
     fn publish_at_commit(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<()>> {
-        Box::pin(ready(self.append(stream, events).map(drop)))
+        Box::pin(ready(self.record_events(stream, events).map(drop)))
     }
 
     fn notify(&mut self, channel: Name, _payload: Payload) -> BoxFuture<'_, Result<()>> {
