@@ -51,6 +51,29 @@ pub(crate) const ENQUEUE_JOINED: &str = insert_job!(
     "concat('[', {schema}.changed(j), ',', pg_current_xact_id(), ']', CASE WHEN $10::boolean THEN {schema}.wake_own('queue:' || $2) END)"
 );
 
+/// The parameters of [`ENQUEUE_JOINED`]. `test_time` is the time of a test's clock.
+pub(crate) fn joined_parameters(
+    test_time: Option<String>,
+    queue: &Name,
+    job: &CheckedJob,
+    notifies: bool,
+) -> [Option<String>; 10] {
+    let text = |number: Option<i64>| number.map(|number| number.to_string());
+    let given = job.given_numbers(queue);
+    [
+        test_time,
+        Some(queue.to_string()),
+        text(given.priority),
+        text(given.max_attempts),
+        text(given.visibility_timeout_s),
+        text(given.backoff_base_s),
+        text(job.options.dead_letter_retention_s),
+        Some(const_hex::encode(job.payload.as_bytes())),
+        job.trace_context.clone(),
+        Some(notifies.to_string()),
+    ]
+}
+
 /// True if a job starts at once, never expires, and has no unique key, serial key or further options. It must also not
 /// come from a schedule, which sets `boundary` to the due time.
 pub(crate) fn is_plain(job: &CheckedJob) -> bool {

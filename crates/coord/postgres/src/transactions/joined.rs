@@ -5,7 +5,8 @@
 //! So that any driver can run them, all statements take text and return at most one text value. Numbers are therefore
 //! passed as decimal text, bytes as hex, and lists as JSON.
 //!
-//! A consumer's name may be too long for an index. Its rows are therefore found by its [`IndexKey`].
+//! Free text is escaped on its way in and unescaped on its way out, because PostgreSQL rejects NUL. A consumer's name may
+//! be too long for an index. Its rows are therefore found by its [`IndexKey`].
 //!
 //! The SQL function `watch_client` makes the server end the transaction if the client's host dies, so that its locks on jobs and
 //! consumers are freed (CJ-61).
@@ -31,18 +32,6 @@ use crate::{
     workflows::steps::StepStatement,
 };
 
-/// Enqueues the JSON jobs `$3` in the queue `$2` at the time `$1`, and notifies the workers if `$4` is true. Returns
-/// the ids of the jobs, followed by the id of the transaction.
-const ENQUEUE: &str = "SELECT array_to_json({schema}.enqueue_json($1::bigint, $2, $3::json, $4::boolean) \
-    || pg_current_xact_id()::text::bigint)::text";
-
-/// Acknowledges the claims in the JSON `$3`, and returns the positions of the valid ones, counted from 1.
-const ACK: &str = "SELECT coalesce(json_agg(a.rank), '[]')::text FROM (SELECT array_agg($2) AS queues, \
-        array_agg(c.id) AS ids, array_agg(c.token) AS tokens, \
-        array_agg(convert_from(decode(c.worker, 'hex'), 'UTF8')) AS workers \
-        FROM json_to_recordset($3::json) AS c (id bigint, token bigint, worker text)) c, \
-    {schema}.ack($1::bigint, c.queues, {schema}.watch_acknowledger(c.ids), c.tokens, c.workers) AS a (rank)";
-
 /// Appends a `FROM` clause that decodes the JSON events in `$3` into the arrays `e.keys` and `e.payloads`.
 macro_rules! with_events {
     ($select:literal) => {
@@ -55,31 +44,8 @@ macro_rules! with_events {
     };
 }
 
-/// Appends events to the stream `$2` and returns their offsets. Other publishers wait until the transaction ends.
-const PUBLISH: &str =
-    with_events!("SELECT array_to_json({schema}.publish_events($1::bigint, $2, e.keys, e.payloads))::text");
-/// Like `PUBLISH`, but the commit assigns the offsets, so other publishers need not wait.
-const PUBLISH_AT_COMMIT: &str =
-    with_events!("SELECT {schema}.publish_events_at_commit($1::bigint, $2, e.keys, e.payloads)::text");
-
-const CANCEL: &str = "SELECT {schema}.cancel_job($1::bigint, $2)::text";
-
-const NOTIFY: &str = "SELECT pg_notify($1, $2)::text";
-
-/// Saves the offset `$4` for a consumer, if its previous offset is between `$5` and `$6`. Returns a `StoredOffset`.
-const SAVE_OFFSET: &str = "SELECT row_to_json(s)::text \
-    FROM {schema}.save_consumer($1, $2, $3, $4::bigint, $5::bigint, $6::bigint) s";
-
-/// Returns a consumer's saved offset, and locks it until the transaction ends.
-const GET_OFFSET: &str = "SELECT {schema}.lock_offset($1, $2, $3)::text FROM {schema}.watch_client()";
-
-/// Reads a stream, including this transaction's own events. It starts after the offset `$2`, or after the saved offset
-/// of the consumer with the name `$3` and the key `$4`. `$5` limits the events, and `$6` their bytes.
-const READ: &str = "SELECT coalesce(json_agg(json_build_object('offset', e.event_offset, 'created_at', e.created_at, \
-        'key', e.key, 'payload', encode(e.payload, 'hex'))), '[]')::text \
-    FROM {schema}.read_own($1, $2::bigint, $3, $4, $5::bigint, $6::bigint) e";
-
-/// Builds the query for one job. It takes text parameters, and returns the JSON of a [`StoredJob`].
+/// Builds the query for the job `$2` of the queue `$1`. It wraps the store's usual query, names that one's columns, and
+/// returns them as the JSON of a [`StoredJob`].
 fn get_job_sql() -> String {
     format!(
         "SELECT row_to_json(j)::text FROM (SELECT j.id, j.state, encode(j.payload, 'hex') AS payload, j.priority, j.run_at, \
@@ -121,40 +87,30 @@ impl<'t> JoinedTransaction<'t> {
         self.database.now().map(|now| now.to_string())
     }
 
-    /// Stores a job without times, keys or further options, by a simpler statement with the same result as `ENQUEUE`.
-    /// Returns `None` if its queue does not exist yet, or declares such options.
+    /// Stores a job without times, keys or further options, by a simpler statement with the same result as
+    /// `enqueue_any`. Returns `None` if its queue does not exist yet, or declares such options.
     async fn enqueue_plain(
         &mut self,
         queue: &Name,
         job: &CheckedJob,
         notifies: bool,
     ) -> Result<Option<String>> {
-        let number = |number: i64| Some(number.to_string());
-        let given = job.given_numbers(queue);
-        let parameters = [
-            self.test_time(),
-            Some(queue.to_string()),
-            given.priority.and_then(number),
-            given.max_attempts.and_then(number),
-            given.visibility_timeout_s.and_then(number),
-            given.backoff_base_s.and_then(number),
-            job.options.dead_letter_retention_s.and_then(number),
-            Some(const_hex::encode(job.payload.as_bytes())),
-            job.trace_context.clone(),
-            Some(notifies.to_string()),
-        ];
-
+        let parameters = single_row::joined_parameters(self.test_time(), queue, job, notifies);
         let parameters = parameters.each_ref().map(Option::as_deref);
         self.query(single_row::ENQUEUE_JOINED, &parameters).await
     }
 
-    /// Stores any jobs, and returns the result of `ENQUEUE`.
+    /// Stores any jobs. Returns a JSON array of their ids, followed by the id of the transaction.
     async fn enqueue_any(
         &mut self,
         queue: &Name,
         jobs: &[CheckedJob],
         notifies: bool,
     ) -> Result<Option<String>> {
+        /// Enqueues the JSON jobs `$3` in the queue `$2` at the time `$1`, and notifies the workers if `$4` is true.
+        const ENQUEUE: &str = "SELECT array_to_json({schema}.enqueue_json($1::bigint, $2, $3::json, $4::boolean) \
+            || pg_current_xact_id()::text::bigint)::text";
+
         let now = self.test_time();
         let jobs = jobs_to_json(queue, jobs);
         let notifies = notifies.to_string();
@@ -162,7 +118,7 @@ impl<'t> JoinedTransaction<'t> {
         self.query(ENQUEUE, &parameters).await
     }
 
-    /// Runs `PUBLISH` or `PUBLISH_AT_COMMIT`.
+    /// Runs a statement of `with_events!`, which appends the events `$3` to the stream `$2` at the time `$1`.
     async fn publish_with(
         &mut self,
         template: &str,
@@ -200,6 +156,15 @@ impl EngineEffects for JoinedTransaction<'_> {
     }
 
     fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
+        /// Turns the JSON claims `$3` of the queue `$2` into one array for each field, and acknowledges them at the time
+        /// `$1`. Returns the positions of the valid ones, counted from 1. `watch_acknowledger` passes the ids through, so
+        /// that the client is watched before the jobs are locked.
+        const ACK: &str = "SELECT coalesce(json_agg(a.rank), '[]')::text FROM (SELECT array_agg($2) AS queues, \
+                array_agg(c.id) AS ids, array_agg(c.token) AS tokens, \
+                array_agg(convert_from(decode(c.worker, 'hex'), 'UTF8')) AS workers \
+                FROM json_to_recordset($3::json) AS c (id bigint, token bigint, worker text)) c, \
+            {schema}.ack($1::bigint, c.queues, {schema}.watch_acknowledger(c.ids), c.tokens, c.workers) AS a (rank)";
+
         Box::pin(async move {
             let now = self.test_time();
             let json = claims_to_json(&claims, escape);
@@ -212,6 +177,9 @@ impl EngineEffects for JoinedTransaction<'_> {
     }
 
     fn cancel(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
+        /// Returns the number of cancelled jobs.
+        const CANCEL: &str = "SELECT {schema}.cancel_job($1::bigint, $2)::text";
+
         Box::pin(async move {
             from_json(
                 self.query(CANCEL, &[Some(&id.to_string()), Some(queue.as_str())])
@@ -236,10 +204,20 @@ impl EngineEffects for JoinedTransaction<'_> {
     }
 
     fn publish(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        /// Returns the events' offsets. Other publishers wait until the transaction ends.
+        const PUBLISH: &str = with_events!(
+            "SELECT array_to_json({schema}.publish_events($1::bigint, $2, e.keys, e.payloads))::text"
+        );
+
         Box::pin(async move { from_json(self.publish_with(PUBLISH, &stream, &events).await?) })
     }
 
     fn publish_at_commit(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<()>> {
+        /// The commit assigns the offsets, so other publishers need not wait.
+        const PUBLISH_AT_COMMIT: &str = with_events!(
+            "SELECT {schema}.publish_events_at_commit($1::bigint, $2, e.keys, e.payloads)::text"
+        );
+
         Box::pin(async move {
             let published = self.publish_with(PUBLISH_AT_COMMIT, &stream, &events);
             published.await.map(drop)
@@ -247,6 +225,8 @@ impl EngineEffects for JoinedTransaction<'_> {
     }
 
     fn notify(&mut self, channel: Name, payload: Payload) -> BoxFuture<'_, Result<()>> {
+        const NOTIFY: &str = "SELECT pg_notify($1, $2)::text";
+
         Box::pin(async move {
             let channel = channels::notify(&channel);
             let calls = self.database.notifications(&channel, payload.as_bytes());
@@ -265,6 +245,11 @@ impl EngineEffects for JoinedTransaction<'_> {
         offset: i64,
         from: RangeInclusive<i64>,
     ) -> BoxFuture<'_, Result<SavedOffset>> {
+        /// Saves the offset `$4` for a consumer of the stream `$1`, if its previous offset is between `$5` and `$6`.
+        /// `$2` and `$3` are the consumer's `IndexKey`.
+        const SAVE_OFFSET: &str = "SELECT row_to_json(s)::text \
+            FROM {schema}.save_consumer($1, $2, $3, $4::bigint, $5::bigint, $6::bigint) s";
+
         Box::pin(async move {
             let IndexKey { key, long_name } = IndexKey::of(consumer.as_str());
             let [new, lowest, highest] =
@@ -283,6 +268,10 @@ impl EngineEffects for JoinedTransaction<'_> {
     }
 
     fn get_offset(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>> {
+        /// Returns the saved offset of the consumer with the name `$2` and the key `$3` in the stream `$1`, and locks it
+        /// until the transaction ends.
+        const GET_OFFSET: &str = "SELECT {schema}.lock_offset($1, $2, $3)::text FROM {schema}.watch_client()";
+
         Box::pin(async move {
             let escaped = escape(consumer.as_str());
             let key = IndexKey::of(consumer.as_str()).key;
@@ -321,6 +310,12 @@ impl EngineEffects for JoinedTransaction<'_> {
         from: ReadFrom,
         limit: usize,
     ) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
+        /// Reads the stream `$1`, including this transaction's own events. It starts after the offset `$2`, or after the
+        /// saved offset of the consumer with the name `$3` and the key `$4`. `$5` limits the events, and `$6` their bytes.
+        const READ: &str = "SELECT coalesce(json_agg(json_build_object('offset', e.event_offset, 'created_at', e.created_at, \
+                'key', e.key, 'payload', encode(e.payload, 'hex'))), '[]')::text \
+            FROM {schema}.read_own($1, $2::bigint, $3, $4, $5::bigint, $6::bigint) e";
+
         Box::pin(async move {
             let (after, consumer) = match &from {
                 ReadFrom::After(offset) => (*offset, None),

@@ -23,60 +23,9 @@ use crate::{
     workflows::steps,
 };
 
-/// Takes the write lock, with a deletion that matches no row. An application's transaction often begins without the
-/// lock. Once it has read, SQLite no longer lets it wait for the lock, so this statement must come before a read.
-const LOCK: &str = "DELETE FROM esker_wakes WHERE id = 0";
-
-/// Enqueues the jobs of the JSON array `?2` in the queue `?1` at the time `?3`, in order. `key` is the index that
-/// `json_each` gives each element.
-const ENQUEUE: &str = "INSERT INTO esker_enqueue_job (queue, payload, priority, delay, run_at, expires_after, max_attempts, \
-     visibility_timeout_s, backoff_base_s, dead_letter_retention_s, created_at, unique_key, on_repeat, serial_key, \
-     serial_limit, trace_context, tenant, tenant_limit, attempts_per_step, idempotency_key, idempotency_ttl_s) \
-     SELECT ?1, unhex(value ->> 'payload'), value ->> 'priority', value ->> 'delay', value ->> 'run_at', \
-     value ->> 'expires_after', value ->> 'max_attempts', value ->> 'visibility_timeout_s', value ->> 'backoff_base_s', \
-     value ->> 'dead_letter_retention_s', CAST(?3 AS INTEGER), value ->> 'unique_key', value ->> 'on_repeat', \
-     value ->> 'serial_key', value ->> 'serial_limit', value ->> 'trace_context', \
-     value ->> 'tenant', value ->> 'tenant_limit', value ->> 'attempts_per_step', \
-     value ->> 'idempotency_key', value ->> 'idempotency_ttl_s' \
-     FROM json_each(?2) ORDER BY key";
-/// The id that the last enqueued job has got.
-const NEWEST_JOB: &str = "SELECT CAST(id AS TEXT) FROM esker_newest_job";
-/// Acknowledges the job `?1` of the queue `?2`. Returns a row only if the claim with the token `?3` and the worker `?4`
-/// is still valid at the time `?5`.
-const ACK: &str = "INSERT INTO esker_ack_job (id, token, acked_at) SELECT id, token, CAST(?5 AS INTEGER) FROM esker_jobs \
-     WHERE id = ?1 AND queue_id = (SELECT id FROM esker_queues WHERE name = ?2) \
-     AND token = ?3 AND worker = ?4 AND claim_expires_at >= CAST(?5 AS INTEGER) RETURNING 'done'";
-const CANCELLED: &str = "SELECT CAST(jobs AS TEXT) FROM esker_cancelled_count";
-/// Appends the events of the JSON array `?2` to the stream `?1` at the time `?3`, in order.
-const PUBLISH: &str = "INSERT INTO esker_publish_event (stream, payload, key, created_at) \
-     SELECT ?1, unhex(value ->> 'payload'), CAST(unhex(value ->> 'key') AS TEXT), CAST(?3 AS INTEGER) \
-     FROM json_each(?2) ORDER BY key";
-const NOTIFY: &str = "INSERT INTO esker_notify_listeners (channel) VALUES (?1)";
-/// The id and the newest offset of a stream, as a JSON pair.
-const STREAM: &str = "SELECT json_array(id, last_offset) FROM esker_streams WHERE name = ?1";
-/// Registers a consumer at the offset 0.
-const BEGIN_CONSUMER: &str =
-    "INSERT INTO esker_save_offset (stream, consumer, new_offset) VALUES (?1, ?2, 0)";
-const SAVED_OFFSET: &str =
-    "SELECT CAST(saved_offset AS TEXT) FROM esker_saved_offset WHERE stream = ?1 AND consumer = ?2";
-
-const CONSUMER_VERSION: &str = "SELECT CAST(version AS TEXT) FROM esker_streams JOIN esker_consumers ON stream_id = id \
-    WHERE name = ?1 AND consumer = ?2";
-
-/// Reads up to `?3` events whose row keys are above `?1` and at most `?2`, as a JSON array.
+/// Selects the job `?1` of the queue `?2` as the JSON of a [`StoredJob`].
 ///
-/// `before` is the size of the earlier payloads. The result ends once that reaches `?4` bytes, so it has at least one
-/// event, and no payload beyond the limit is read.
-const READ: &str = "SELECT json_group_array(json_object('offset', stream_and_offset & 1099511627775, \
-         'created_at', created_at, 'key', iif(key IS NULL, NULL, hex(key)), 'payload', hex(payload)) \
-         ORDER BY stream_and_offset) \
-     FROM (SELECT id, sum(bytes) OVER (ORDER BY id ROWS UNBOUNDED PRECEDING) - bytes AS before \
-         FROM (SELECT stream_and_offset AS id, length(payload) AS bytes FROM esker_stream_events \
-             WHERE stream_and_offset > CAST(?1 AS INTEGER) AND stream_and_offset <= CAST(?2 AS INTEGER) \
-             ORDER BY stream_and_offset LIMIT CAST(?3 AS INTEGER))) \
-     JOIN esker_stream_events ON stream_and_offset = id WHERE before < CAST(?4 AS INTEGER)";
-
-/// Selects a job in JSON. The arguments are its payload, the columns that only its table has, and the table.
+/// The macro's arguments are the job's payload, the columns that only its table has, and the table.
 macro_rules! job {
     ($payload:expr, $own:literal, $table:literal) => {
         concat!(
@@ -143,17 +92,19 @@ impl<'t> JoinedTransaction<'t> {
         Ok(self.transaction.run(sql, &parameters).await?)
     }
 
-    /// Runs a statement whose parameters are the name of a queue or stream, a value, and the current time.
-    async fn execute_with_time(&mut self, sql: &str, name: &str, value: &str) -> Result<()> {
-        let now = self.clock.now().to_string();
-        self.query(sql, &[name, value, &now]).await.map(drop)
-    }
-
+    /// An application's transaction often begins without the write lock. Once it has read, SQLite no longer lets it wait
+    /// for the lock, so this must come before a read.
     async fn take_write_lock(&mut self) -> Result<()> {
+        /// A deletion that matches no row.
+        const LOCK: &str = "DELETE FROM esker_wakes WHERE id = 0";
+
         self.query(LOCK, &[]).await.map(drop)
     }
 
     async fn find_stream(&mut self, stream: &Name) -> Result<Option<StreamHead>> {
+        /// The id and the newest offset of a stream, as a JSON pair.
+        const STREAM: &str = "SELECT json_array(id, last_offset) FROM esker_streams WHERE name = ?1";
+
         let Some(found) = self.query(STREAM, &[stream.as_str()]).await? else {
             return Ok(None);
         };
@@ -162,6 +113,9 @@ impl<'t> JoinedTransaction<'t> {
     }
 
     async fn saved_offset(&mut self, stream: &Name, consumer: &LocalName) -> Result<i64> {
+        const SAVED_OFFSET: &str =
+            "SELECT CAST(saved_offset AS TEXT) FROM esker_saved_offset WHERE stream = ?1 AND consumer = ?2";
+
         let saved = self
             .query(SAVED_OFFSET, &[stream.as_str(), consumer.as_str()])
             .await?;
@@ -177,6 +131,22 @@ fn consecutive_up_to(count: usize, last: i64) -> RangeInclusive<i64> {
 
 impl EngineEffects for JoinedTransaction<'_> {
     fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        /// Enqueues the jobs of the JSON array `?2` in the queue `?1` at the time `?3`, in order. `key` is the index that
+        /// `json_each` gives each element.
+        const ENQUEUE: &str = "INSERT INTO esker_enqueue_job (queue, payload, priority, delay, run_at, expires_after, max_attempts, \
+             visibility_timeout_s, backoff_base_s, dead_letter_retention_s, created_at, unique_key, on_repeat, serial_key, \
+             serial_limit, trace_context, tenant, tenant_limit, attempts_per_step, idempotency_key, idempotency_ttl_s) \
+             SELECT ?1, unhex(value ->> 'payload'), value ->> 'priority', value ->> 'delay', value ->> 'run_at', \
+             value ->> 'expires_after', value ->> 'max_attempts', value ->> 'visibility_timeout_s', value ->> 'backoff_base_s', \
+             value ->> 'dead_letter_retention_s', CAST(?3 AS INTEGER), value ->> 'unique_key', value ->> 'on_repeat', \
+             value ->> 'serial_key', value ->> 'serial_limit', value ->> 'trace_context', \
+             value ->> 'tenant', value ->> 'tenant_limit', value ->> 'attempts_per_step', \
+             value ->> 'idempotency_key', value ->> 'idempotency_ttl_s' \
+             FROM json_each(?2) ORDER BY key";
+
+        /// The id that the last enqueued job has got.
+        const NEWEST_JOB: &str = "SELECT CAST(id AS TEXT) FROM esker_newest_job";
+
         Box::pin(async move {
             // Only the last id of a statement can be read, and the others are derived from it, because new jobs get
             // consecutive ids. A job with a unique or idempotency key may be a duplicate, and then gets the existing
@@ -187,7 +157,8 @@ impl EngineEffects for JoinedTransaction<'_> {
             let mut ids = Vec::with_capacity(jobs.len());
             for part in parts {
                 let json = jobs_to_json(&queue, part);
-                self.execute_with_time(ENQUEUE, queue.as_str(), &json).await?;
+                let now = self.clock.now().to_string();
+                self.query(ENQUEUE, &[queue.as_str(), &json, &now]).await?;
                 let last = from_json(self.query(NEWEST_JOB, &[]).await?)?;
                 ids.extend(consecutive_up_to(part.len(), last));
             }
@@ -196,6 +167,12 @@ impl EngineEffects for JoinedTransaction<'_> {
     }
 
     fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
+        /// Acknowledges the job `?1` of the queue `?2`. Returns a row only if the claim with the token `?3` and the worker `?4`
+        /// is still valid at the time `?5`.
+        const ACK: &str = "INSERT INTO esker_ack_job (id, token, acked_at) SELECT id, token, CAST(?5 AS INTEGER) FROM esker_jobs \
+             WHERE id = ?1 AND queue_id = (SELECT id FROM esker_queues WHERE name = ?2) \
+             AND token = ?3 AND worker = ?4 AND claim_expires_at >= CAST(?5 AS INTEGER) RETURNING 'done'";
+
         Box::pin(async move {
             let now = self.clock.now().to_string();
             let mut acked = Vec::with_capacity(claims.len());
@@ -209,6 +186,8 @@ impl EngineEffects for JoinedTransaction<'_> {
     }
 
     fn cancel(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
+        const CANCELLED: &str = "SELECT CAST(jobs AS TEXT) FROM esker_cancelled_count";
+
         Box::pin(async move {
             let [id, now] = [id, self.clock.now()].map(|number| number.to_string());
             let keeps_children = "0";
@@ -236,10 +215,16 @@ impl EngineEffects for JoinedTransaction<'_> {
     }
 
     fn publish(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        /// Appends the events of the JSON array `?2` to the stream `?1` at the time `?3`, in order.
+        const PUBLISH: &str = "INSERT INTO esker_publish_event (stream, payload, key, created_at) \
+             SELECT ?1, unhex(value ->> 'payload'), CAST(unhex(value ->> 'key') AS TEXT), CAST(?3 AS INTEGER) \
+             FROM json_each(?2) ORDER BY key";
+
         Box::pin(async move {
             // The closure would escape an event's key, which SQLite does not need.
             let json = events_to_json(&events, |text| text.into());
-            self.execute_with_time(PUBLISH, stream.as_str(), &json).await?;
+            let now = self.clock.now().to_string();
+            self.query(PUBLISH, &[stream.as_str(), &json, &now]).await?;
             let last = self
                 .find_stream(&stream)
                 .await?
@@ -255,6 +240,8 @@ impl EngineEffects for JoinedTransaction<'_> {
     }
 
     fn notify(&mut self, channel: Name, _payload: Payload) -> BoxFuture<'_, Result<()>> {
+        const NOTIFY: &str = "INSERT INTO esker_notify_listeners (channel) VALUES (?1)";
+
         // SQLite only wakes the listeners, and does not deliver the payload.
         Box::pin(async move { self.query(NOTIFY, &[channel.as_str()]).await.map(drop) })
     }
@@ -268,6 +255,10 @@ impl EngineEffects for JoinedTransaction<'_> {
         offset: i64,
         from: RangeInclusive<i64>,
     ) -> BoxFuture<'_, Result<SavedOffset>> {
+        /// Registers a consumer at the offset 0.
+        const BEGIN_CONSUMER: &str =
+            "INSERT INTO esker_save_offset (stream, consumer, new_offset) VALUES (?1, ?2, 0)";
+
         Box::pin(async move {
             self.take_write_lock().await?;
             let found = self.find_stream(&stream).await?;
@@ -299,6 +290,9 @@ impl EngineEffects for JoinedTransaction<'_> {
     }
 
     fn consumer_version(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<Option<i64>>> {
+        const CONSUMER_VERSION: &str = "SELECT CAST(version AS TEXT) FROM esker_streams JOIN esker_consumers ON stream_id = id \
+            WHERE name = ?1 AND consumer = ?2";
+
         Box::pin(async move {
             let found = self
                 .query(CONSUMER_VERSION, &[stream.as_str(), consumer.as_str()])
@@ -317,7 +311,7 @@ impl EngineEffects for JoinedTransaction<'_> {
                 let mut stored: StoredJob = from_json(Some(found))?;
                 stored.worker = stored.worker.as_deref().map(text_from_hex).transpose()?;
                 stored.last_error = stored.last_error.as_deref().map(text_from_hex).transpose()?;
-                return stored.into_job(&queue, state).map(Some);
+                return stored.into_job(&queue, parse_state).map(Some);
             }
             Ok(None)
         })
@@ -329,6 +323,20 @@ impl EngineEffects for JoinedTransaction<'_> {
         from: ReadFrom,
         limit: usize,
     ) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
+        /// Reads up to `?3` events whose row keys are above `?1` and at most `?2`, as a JSON array.
+        ///
+        /// The innermost query lists their keys and sizes. The next adds `before`, the size of the earlier payloads. The
+        /// outer one reads the events until that reaches `?4` bytes, so it returns at least one, and reads no payload
+        /// beyond the limit.
+        const READ: &str = "SELECT json_group_array(json_object('offset', stream_and_offset & 1099511627775, \
+                 'created_at', created_at, 'key', iif(key IS NULL, NULL, hex(key)), 'payload', hex(payload)) \
+                 ORDER BY stream_and_offset) \
+             FROM (SELECT id, sum(bytes) OVER (ORDER BY id ROWS UNBOUNDED PRECEDING) - bytes AS before \
+                 FROM (SELECT stream_and_offset AS id, length(payload) AS bytes FROM esker_stream_events \
+                     WHERE stream_and_offset > CAST(?1 AS INTEGER) AND stream_and_offset <= CAST(?2 AS INTEGER) \
+                     ORDER BY stream_and_offset LIMIT CAST(?3 AS INTEGER))) \
+             JOIN esker_stream_events ON stream_and_offset = id WHERE before < CAST(?4 AS INTEGER)";
+
         Box::pin(async move {
             let after = match from {
                 ReadFrom::After(offset) => offset,
@@ -367,7 +375,7 @@ impl EngineEffects for JoinedTransaction<'_> {
 }
 
 /// Parses the `state` that `LIVE_JOB` or `DEAD_JOB` has selected.
-fn state(state: &str) -> JobState {
+fn parse_state(state: &str) -> JobState {
     match state {
         "pending" => JobState::Pending,
         "processing" => JobState::Processing,
