@@ -1,7 +1,7 @@
 //! Finds and reads the rows of live and dead jobs.
 //!
-//! `select_live!` and `dead_jobs!` list the columns, and the `read_` functions take them by position. The first 13 are
-//! the same in both. They are macros, so that other modules can build constant statements from them.
+//! `select_live!` and `dead_jobs!` list the columns. They are macros, so that other modules can build constant statements
+//! from them. The enums beside them name the columns in the same order, for the `read_` functions.
 
 use esker_coord_api::{Claim, Crash, Job, JobState, LocalName, Name, Payload, QueueOptions, is_claimable};
 use rusqlite::{Connection, OptionalExtension, Row, params, types::Type};
@@ -32,7 +32,34 @@ macro_rules! live_jobs_without_payload {
     };
 }
 
-/// The column list of the two macros above.
+/// The columns with which both `select_live!` and `dead_jobs!` begin.
+enum Column {
+    Id,
+    Priority,
+    RunAt,
+    Attempts,
+    MaxAttempts,
+    VisibilityTimeout,
+    BackoffBase,
+    DeadLetterRetention,
+    CreatedAt,
+    ExpiresAt,
+    Boundary,
+    LastError,
+    Payload,
+}
+
+/// The further columns of `select_live!`.
+enum LiveColumn {
+    Worker = Column::Payload as isize + 1,
+    ClaimedAt,
+    ClaimExpiresAt,
+    TraceContext,
+    Crash,
+    Keys,
+}
+
+/// The statement of `live_jobs!` and `live_jobs_without_payload!`.
 macro_rules! select_live {
     ($payload:expr, $($rest:tt)+) => {
         concat!(
@@ -50,6 +77,14 @@ pub(crate) use live_jobs;
 pub(crate) use live_jobs_without_payload;
 pub(crate) use live_payload;
 pub(crate) use select_live;
+
+/// The further columns of `dead_jobs!`.
+enum DeadColumn {
+    DiedAt = Column::Payload as isize + 1,
+    Tenant,
+    SerialKey,
+    UniqueKey,
+}
 
 /// Selects dead jobs for [`read_dead`]. The argument of the macro is the rest of the statement.
 macro_rules! dead_jobs {
@@ -184,7 +219,7 @@ pub(crate) fn find_claimed(
 
 /// Reads a row of `live_jobs!` or `live_jobs_without_payload!`.
 pub(crate) fn read_live(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
-    let worker: Option<String> = row.get(13)?;
+    let worker: Option<String> = row.get(LiveColumn::Worker as usize)?;
     let (tenant, serial_key, unique_key) = read_keys(row)?.unwrap_or_default();
     Ok(Job {
         tenant,
@@ -195,9 +230,9 @@ pub(crate) fn read_live(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
             None => JobState::Pending,
         },
         worker: worker.map(LocalName::trusted),
-        claimed_at: row.get(14)?,
-        claim_expires_at: row.get(15)?,
-        trace_context: row.get(16)?,
+        claimed_at: row.get(LiveColumn::ClaimedAt as usize)?,
+        claim_expires_at: row.get(LiveColumn::ClaimExpiresAt as usize)?,
+        trace_context: row.get(LiveColumn::TraceContext as usize)?,
         ..read_shared_columns(row, queue)?
     })
 }
@@ -207,7 +242,7 @@ type JobKeys = (Option<String>, Option<String>, Option<String>);
 
 /// Reads the JSON array of keys in a row for `read_live`. It is null for a job without any.
 fn read_keys(row: &Row<'_>) -> rusqlite::Result<Option<JobKeys>> {
-    const COLUMN: usize = 18;
+    const COLUMN: usize = LiveColumn::Keys as usize;
     let json = row.get_ref(COLUMN)?.as_str_or_null()?;
     json.map(serde_json::from_str)
         .transpose()
@@ -216,16 +251,19 @@ fn read_keys(row: &Row<'_>) -> rusqlite::Result<Option<JobKeys>> {
 
 /// Reads the crash that has ended the job's previous attempt, if any, from a row for `read_live`.
 pub(crate) fn read_crash(row: &Row<'_>) -> rusqlite::Result<Option<Crash>> {
-    Ok(row.get_ref(17)?.as_str_or_null()?.and_then(Crash::named))
+    Ok(row
+        .get_ref(LiveColumn::Crash as usize)?
+        .as_str_or_null()?
+        .and_then(Crash::named))
 }
 
 /// Reads a row of `dead_jobs!`.
 pub(crate) fn read_dead(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
     Ok(Job {
-        died_at: row.get(13)?,
-        tenant: row.get(14)?,
-        serial_key: row.get(15)?,
-        unique_key: row.get(16)?,
+        died_at: row.get(DeadColumn::DiedAt as usize)?,
+        tenant: row.get(DeadColumn::Tenant as usize)?,
+        serial_key: row.get(DeadColumn::SerialKey as usize)?,
+        unique_key: row.get(DeadColumn::UniqueKey as usize)?,
         ..read_shared_columns(row, queue)?
     })
 }
@@ -235,30 +273,30 @@ pub(crate) fn payload_bytes(job: &rusqlite::Result<Job>) -> usize {
     job.as_ref().map_or(0, |job| job.payload.as_bytes().len())
 }
 
-/// Reads the first 13 columns, which live and dead jobs share. The caller fills in the other fields, and `read_live`
+/// Reads the columns that live and dead jobs share. The caller fills in the other fields, and `read_live`
 /// replaces the state.
 fn read_shared_columns(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
     Ok(Job {
-        id: row.get(0)?,
+        id: row.get(Column::Id as usize)?,
         queue: queue.clone(),
         state: JobState::Dead,
-        payload: Payload::new(row.get::<_, Vec<u8>>(12)?),
-        priority: row.get(1)?,
-        run_at: row.get(2)?,
-        attempts: row.get(3)?,
+        payload: Payload::new(row.get::<_, Vec<u8>>(Column::Payload as usize)?),
+        priority: row.get(Column::Priority as usize)?,
+        run_at: row.get(Column::RunAt as usize)?,
+        attempts: row.get(Column::Attempts as usize)?,
         options: QueueOptions {
-            max_attempts: row.get(4)?,
-            visibility_timeout_s: row.get(5)?,
-            backoff_base_s: row.get(6)?,
-            dead_letter_retention_s: row.get(7)?,
+            max_attempts: row.get(Column::MaxAttempts as usize)?,
+            visibility_timeout_s: row.get(Column::VisibilityTimeout as usize)?,
+            backoff_base_s: row.get(Column::BackoffBase as usize)?,
+            dead_letter_retention_s: row.get(Column::DeadLetterRetention as usize)?,
         },
         worker: None,
         claimed_at: None,
         claim_expires_at: None,
-        created_at: row.get(8)?,
-        expires_at: row.get(9)?,
-        boundary: row.get(10)?,
-        last_error: row.get(11)?,
+        created_at: row.get(Column::CreatedAt as usize)?,
+        expires_at: row.get(Column::ExpiresAt as usize)?,
+        boundary: row.get(Column::Boundary as usize)?,
+        last_error: row.get(Column::LastError as usize)?,
         died_at: None,
         trace_context: None,
         tenant: None,
