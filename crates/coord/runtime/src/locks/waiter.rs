@@ -15,7 +15,7 @@ use esker_db_api::{Instant, random, sleep};
 use futures_util::{FutureExt as _, select_biased};
 use tokio::runtime::Handle;
 
-use super::cleanup::{self, CLEANUP_WAIT, within};
+use super::cleanup::{self, CLEANUP_WAIT, Cleanup, within};
 use crate::{
     BoxFuture, Error, LocalName, Lock, LockReply, LockRequest, Name, NextTime, Outcome, Result, Store,
     WakeReceiver, lock_channel, wakes::wait::until,
@@ -84,8 +84,7 @@ struct Pause {
 pub(crate) struct Waiter {
     pub(super) store: Store,
     pub(super) request: LockRequest,
-    /// See [`OwnerKind`].
-    has_unique_owner: bool,
+    owner_kind: OwnerKind,
     /// The request that is under way. The cleanup waits for its answer, so that the cancellation cannot arrive first.
     in_flight: Option<BoxFuture<'static, Result<LockReply>>>,
     last_reply: Option<LockReply>,
@@ -112,7 +111,7 @@ impl Waiter {
                 is_first: true,
                 overtakes_after: None,
             },
-            has_unique_owner: owner_kind == OwnerKind::Unique,
+            owner_kind,
             in_flight: None,
             last_reply: None,
             reservation: None,
@@ -179,7 +178,7 @@ impl Waiter {
         // A request also returns `Held` if the owner had the lock already, and does not extend it then. So the whole
         // ttl is left only if no other waiter, no request in doubt and no earlier request can have taken the lock.
         // Otherwise the time left is the one that the store reports.
-        let is_new = self.has_unique_owner && !self.is_in_doubt && !was_holder;
+        let is_new = self.owner_kind == OwnerKind::Unique && !self.is_in_doubt && !was_holder;
         let left = if is_new {
             Duration::from_secs(ttl.unsigned_abs())
         } else {
@@ -290,43 +289,68 @@ impl Drop for Waiter {
             return;
         };
 
-        let store = self.store.clone();
-        let request = self.request.clone();
-        let has_unique_owner = self.has_unique_owner;
-        let mut is_in_doubt = self.is_in_doubt;
-        let mut last_reply = self.last_reply;
-        // The store lists this cleanup until `under_way` is dropped, so that a new request for the lock can wait for
-        // it.
-        let under_way = store.cleanups.begin(&request.name);
-        cleanup::spawn(runtime, async move {
-            if let Some(in_flight) = in_flight {
-                let reply = within(CLEANUP_WAIT, in_flight).await;
-                is_in_doubt |= reply.as_ref().is_none_or(has_unknown_outcome);
-                last_reply = reply.and_then(Result::ok).or(last_reply);
-            }
+        let abandoned = AbandonedWait {
+            store: self.store.clone(),
+            request: self.request.clone(),
+            owner_kind: self.owner_kind,
+            in_flight,
+            last_reply: self.last_reply,
+            is_in_doubt: self.is_in_doubt,
+        };
+        let under_way = self.store.cleanups.begin(&self.request.name);
+        cleanup::spawn(runtime, abandoned.clean_up(under_way));
+    }
+}
 
-            // With a `holder`, the cancellation also releases the lock. That is worth retries, because the lock would
-            // otherwise stay taken until it expires.
-            let may_hold = is_in_doubt || matches!(last_reply, Some(LockReply::Held { .. }));
-            let holder = (may_hold && has_unique_owner).then(|| request.owner.clone());
-            let cancel = || {
-                store
-                    .engine
-                    .cancel_lock_request(request.name.clone(), request.waiter, holder.clone())
-            };
-            if holder.is_some() {
-                cleanup::retry(&request.name, request.ttl, cancel).await;
-            } else {
-                // If this fails, the others overtake the waiter.
-                let _cancelled = cancel().await;
-            }
-            drop(under_way);
+/// What a dropped [`Waiter`] leaves to its cleanup.
+struct AbandonedWait {
+    store: Store,
+    request: LockRequest,
+    owner_kind: OwnerKind,
+    in_flight: Option<BoxFuture<'static, Result<LockReply>>>,
+    last_reply: Option<LockReply>,
+    is_in_doubt: bool,
+}
 
-            // A request in doubt may still reach the store after the cancellation, and take the lock.
-            if is_in_doubt && has_unique_owner {
-                cleanup::cancel_repeatedly(&store, &request).await;
-            }
-        });
+impl AbandonedWait {
+    /// Leaves the line, and frees the lock if this waiter may have taken it. A new request for the lock can wait until
+    /// `under_way` is dropped.
+    async fn clean_up(mut self, under_way: Cleanup) {
+        self.await_in_flight().await;
+
+        let may_free_lock = self.owner_kind == OwnerKind::Unique;
+        let may_hold = self.is_in_doubt || matches!(self.last_reply, Some(LockReply::Held { .. }));
+        let store = &self.store;
+        let request = &self.request;
+        // With a `holder`, the cancellation also releases the lock. That is worth retries, because the lock would
+        // otherwise stay taken until it expires.
+        let holder = (may_hold && may_free_lock).then(|| request.owner.clone());
+        let cancel = || {
+            store
+                .engine
+                .cancel_lock_request(request.name.clone(), request.waiter, holder.clone())
+        };
+        if holder.is_some() {
+            cleanup::retry(&request.name, request.ttl, cancel).await;
+        } else {
+            // If this fails, the others overtake the waiter.
+            let _cancelled = cancel().await;
+        }
+        drop(under_way);
+
+        // A request in doubt may still reach the store after the cancellation, and take the lock.
+        if self.is_in_doubt && may_free_lock {
+            cleanup::cancel_repeatedly(store, request).await;
+        }
+    }
+
+    /// Waits briefly for the answer to the request that is under way. Without an answer, that request is in doubt.
+    async fn await_in_flight(&mut self) {
+        if let Some(in_flight) = self.in_flight.take() {
+            let reply = within(CLEANUP_WAIT, in_flight).await;
+            self.is_in_doubt |= reply.as_ref().is_none_or(has_unknown_outcome);
+            self.last_reply = reply.and_then(Result::ok).or(self.last_reply);
+        }
     }
 }
 
