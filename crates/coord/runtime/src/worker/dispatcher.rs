@@ -1,7 +1,8 @@
 //! The dispatcher, which runs the jobs of any number of queues in shared slots (CQ-18).
 //!
 //! Three parts run concurrently: the claim loop (`claim_loop.rs`) claims jobs and sends them through a channel,
-//! `run_jobs` runs their handlers, and `run_background` does the maintenance.
+//! `run_jobs` runs their handlers, and `run_background` does the maintenance. That includes releasing the
+//! jobs of claims whose answers were lost, and ending a stall in which all handlers wait for other jobs' results.
 //!
 //! After the stop, nothing more is claimed. The handlers are dropped after the grace period, and the store then has a
 //! limited time to record their outcomes.
@@ -49,8 +50,10 @@ use crate::{BoxFuture, Engine, Error, JobHandle, LocalName, Queue, Result, wakes
 /// The way in which a dispatcher runs its handlers. By default, they run inside its own future.
 #[derive(Default)]
 pub struct Execution {
+    /// Where the handlers run: inline, in tasks, or in other processes.
     placement: Placement,
     slots: Slots,
+    /// What this dispatcher shares with the worker's others.
     group: Arc<DispatcherGroup>,
     /// Cancelling this ends the grace period early.
     grace_expired: CancellationToken,

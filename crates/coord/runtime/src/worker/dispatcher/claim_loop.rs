@@ -1,12 +1,15 @@
 //! The loop that claims jobs for all queues of a dispatcher (CQ-18).
 //!
-//! Each round waits for a free slot or an [`Alarm`], and *polls* the queues whose [`Readiness`] is unknown: it reads
-//! whether they have ready jobs (`claim_loop/polls.rs`). The [`ClaimPlanner`] then divides the free slots among the most
-//! urgent *candidates*, which are the queues that may have jobs. Each share is a *quota*. One call to the engine, the
-//! *exchange*, acknowledges the finished jobs and claims their replacements in the same commit (`claim_loop/exchange.rs`).
+//! A *candidate* is a queue that may have jobs. Each round has four phases:
 //!
-//! [`Standby`] keeps all workers from reacting to each wake, by *deferring* some. The other workers may rely on this one,
-//! so it *hands over* each queue from which it cannot claim. `claim_loop/suspects.rs` lets a suspect run alone.
+//! 1. Wait for a free slot or an *alarm*, which is a wake or a timer (`claim_loop/waiting.rs`).
+//! 2. *Poll* the queues whose [`Readiness`] is unknown: read whether they have ready jobs (`claim_loop/polls.rs`).
+//! 3. The [`ClaimPlanner`] divides the free slots among the most urgent candidates. Each share is a *quota*.
+//! 4. One call to the engine, the *exchange*, acknowledges the finished jobs and claims their replacements in the same
+//!    commit (`claim_loop/exchange.rs`). If it meets a suspect, that job runs alone (`claim_loop/suspects.rs`).
+//!
+//! [`Standby`] keeps all workers from reacting to each wake. The other workers may rely on this one, so it *hands over*
+//! each queue from which it cannot claim.
 //!
 //! # Invariants
 //!
@@ -20,12 +23,9 @@
 mod exchange;
 mod polls;
 mod suspects;
+mod waiting;
 
-use std::{
-    future::poll_fn,
-    mem::take,
-    task::{Context, Poll},
-};
+use std::{future::poll_fn, mem::take, task::Poll};
 
 use esker_db_api::{Backoff, Instant};
 use futures_util::future::try_join;
@@ -33,12 +33,12 @@ use tokio::sync::mpsc;
 
 use super::{
     ClaimedJob, Dispatcher,
-    alarms::{self, Alarm, Alarms},
+    alarms::{self, Alarms},
     claim_planner::{ClaimPlanner, Readiness},
     lookahead::Lookahead,
     maintenance,
     slots::Slots,
-    standby::{Deferral, Standby},
+    standby::Standby,
     unused_places::UnusedPlaces,
 };
 use crate::{Admission, BoxFuture, Error, Result, channels};
@@ -72,14 +72,14 @@ pub(super) fn run(
             histories: vec![QueueHistory::default(); dispatcher.queues.len()],
             lookahead: Lookahead::default(),
             has_new_jobs: false,
-            is_waiting_for_alarm_or_slot: false,
+            next_round: NextRound::AtOnce,
             last_attempts_wait_until: None,
         };
 
         while !stopping.is_cancelled() {
             match claims.run_round().await {
-                Ok(Round::UsedDatabase) => backoff.reset(),
-                Ok(Round::NothingToClaim) => {}
+                Ok(RoundOutcome::UsedDatabase) => backoff.reset(),
+                Ok(RoundOutcome::NothingToClaim) => {}
                 Err(error) => {
                     claims.standby.hand_over_all();
                     claims
@@ -162,10 +162,18 @@ struct QueueHistory {
 }
 
 /// What a round without an error shows about the database.
-enum Round {
+enum RoundOutcome {
     /// A candidate had a free slot, so the database was asked, and works.
     UsedDatabase,
     NothingToClaim,
+}
+
+/// When the loop begins its next round.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NextRound {
+    AtOnce,
+    /// The last round could claim nothing, and only an alarm or a free slot can change that.
+    AfterAlarmOrSlot,
 }
 
 /// The state that the loop keeps between its rounds.
@@ -176,12 +184,13 @@ struct ClaimLoop<'d> {
     alarms: Alarms,
     standby: Standby,
     planner: ClaimPlanner,
+    /// Indexed by queue.
     histories: Vec<QueueHistory>,
     /// Decides how many jobs to claim ahead.
     lookahead: Lookahead,
     /// True if the latest claim has got jobs, which may not have reached their handlers yet.
     has_new_jobs: bool,
-    is_waiting_for_alarm_or_slot: bool,
+    next_round: NextRound,
     /// While another dispatcher's suspect holds the permits, this loop claims no last attempts. From this time on, it
     /// claims them without permits (CJ-21).
     last_attempts_wait_until: Option<Instant>,
@@ -189,10 +198,10 @@ struct ClaimLoop<'d> {
 
 impl ClaimLoop<'_> {
     /// Waits until there may be something to claim, and claims it.
-    async fn run_round(&mut self) -> Result<Round> {
+    async fn run_round(&mut self) -> Result<RoundOutcome> {
         let stopping = &self.dispatcher.stopping;
         stopping
-            .run_until_cancelled(poll_fn(|cx| self.receive(cx)))
+            .run_until_cancelled(poll_fn(|cx| self.poll_next_round(cx)))
             .await
             .transpose()?;
 
@@ -201,26 +210,12 @@ impl ClaimLoop<'_> {
             .candidates()
             .any(|(queue, _)| self.free_slots(queue) > 0);
         if has_free_slots {
-            if take(&mut self.has_new_jobs) && !self.planner.to_poll().is_empty() {
-                let_handlers_start().await;
-            }
-            // Wait briefly for more short jobs to finish, so that they share one commit.
-            self.slots.gather().await;
-            stopping
-                .run_until_cancelled(self.poll_queues())
-                .await
-                .transpose()?;
+            self.prepare_claim().await?;
         }
 
         let quotas = self.planner.plan(|queue| self.free_slots(queue));
         if quotas.is_empty() || stopping.is_cancelled() {
-            // There is no claim to share a commit with, so the finished jobs acknowledge themselves.
-            self.slots.decline_acks();
-            self.is_waiting_for_alarm_or_slot = true;
-            if self.planner.candidates().next().is_none() {
-                // No queue has a backlog, so the next claim starts with equal quotas again.
-                self.planner.reset_batch_size();
-            }
+            self.go_idle();
         } else if self.mark_urgent_queues_for_poll() {
             // Only acknowledge. The next round polls again and claims.
             self.exchange(&[], Admission::All, None).await?;
@@ -229,18 +224,49 @@ impl ClaimLoop<'_> {
             self.isolate(suspect).await?;
         }
 
-        // Leave the queues that may have jobs to other workers if this one cannot claim now.
+        self.hand_over_unserved_queues();
+        self.lookahead.finish(&mut self.slots).await;
+        Ok(if has_free_slots {
+            RoundOutcome::UsedDatabase
+        } else {
+            RoundOutcome::NothingToClaim
+        })
+    }
+
+    /// Lets the latest jobs start and the short ones finish, and then polls the queues whose readiness is unknown.
+    async fn prepare_claim(&mut self) -> Result<()> {
+        if take(&mut self.has_new_jobs) && !self.planner.to_poll().is_empty() {
+            let_handlers_start().await;
+        }
+        // Wait briefly for more short jobs to finish, so that they share one commit.
+        self.slots.gather().await;
+
+        let stopping = &self.dispatcher.stopping;
+        stopping
+            .run_until_cancelled(self.poll_queues())
+            .await
+            .transpose()?;
+        Ok(())
+    }
+
+    /// Ends a round that claims nothing.
+    fn go_idle(&mut self) {
+        // There is no claim to share a commit with, so the finished jobs acknowledge themselves.
+        self.slots.decline_acks();
+        self.next_round = NextRound::AfterAlarmOrSlot;
+        if self.planner.candidates().next().is_none() {
+            // No queue has a backlog, so the next claim starts with equal quotas again.
+            self.planner.reset_batch_size();
+        }
+    }
+
+    /// Leaves the queues that may have jobs to other workers, if this one cannot claim from them now.
+    fn hand_over_unserved_queues(&mut self) {
         for (queue, _) in self.planner.candidates() {
-            if self.is_waiting_for_alarm_or_slot || self.free_slots(queue) == 0 {
+            if self.next_round == NextRound::AfterAlarmOrSlot || self.free_slots(queue) == 0 {
                 self.standby.hand_over(queue);
             }
         }
-        self.lookahead.finish(&mut self.slots).await;
-        Ok(if has_free_slots {
-            Round::UsedDatabase
-        } else {
-            Round::NothingToClaim
-        })
     }
 
     /// Marks a queue for a poll if one of its finished jobs has a higher priority than all candidates. Returns `true`
@@ -260,85 +286,6 @@ impl ClaimLoop<'_> {
             has_any = true;
         }
         has_any
-    }
-
-    /// Processes ended jobs and alarms. Returns `Pending` until there may be something to claim.
-    fn receive(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        // Any message from the slots ends the wait, because a slot may have become free.
-        self.is_waiting_for_alarm_or_slot &= !self.slots.receive(cx);
-
-        let woken = self.receive_alarms(cx)?;
-
-        // An announcement of another worker cancels deferred wakes. The announcements are read before the new wakes are
-        // noted, so that they cancel only earlier wakes.
-        let running = self.slots.running();
-        self.standby.receive(cx);
-        for queue in woken {
-            if self.standby.note_wake(queue, running) {
-                self.reconsider(queue, Readiness::Woken);
-            }
-        }
-
-        self.end_due_deferrals(cx, running);
-
-        if self.is_waiting_for_alarm_or_slot {
-            Poll::Pending
-        } else {
-            Poll::Ready(Ok(()))
-        }
-    }
-
-    /// Acts on the timers that have fired. Returns the queues that got a wake, which `standby` may still defer.
-    fn receive_alarms(&mut self, cx: &mut Context<'_>) -> Result<Vec<usize>> {
-        let mut woken = Vec::new();
-        while let Poll::Ready(alarm) = self.alarms.poll_next(cx) {
-            match alarm? {
-                Alarm::Wake(queue) => woken.push(queue),
-                Alarm::Timer(queue) => self.reconsider(queue, Readiness::Woken),
-                Alarm::Safety => {
-                    self.is_waiting_for_alarm_or_slot = false;
-                    for (readiness, history) in self.planner.queues.iter_mut().zip(&mut self.histories) {
-                        if *readiness == Readiness::Idle {
-                            *readiness = Readiness::NeedsPoll;
-                            history.lacks_wake = true;
-                        }
-                    }
-                }
-            }
-        }
-        Ok(woken)
-    }
-
-    /// Acts on the deferred wakes whose wait is over. `running` is the number of running jobs.
-    fn end_due_deferrals(&mut self, cx: &mut Context<'_>, running: usize) {
-        // A busy worker stops yielding if it is about to claim anyway, because the deferred queue may have a more
-        // urgent job (CQ-19). It also stops if a job has finished, because that acknowledgement can share the claim's
-        // commit.
-        let has_other_work = self.planner.candidates().next().is_some();
-        let stops_yielding = has_other_work || self.slots.finished().next().is_some();
-        for queue in self
-            .standby
-            .take_due(cx, Deferral::Yield, running, stops_yielding)
-        {
-            self.reconsider(queue, Readiness::Woken);
-        }
-
-        // After standing by, another worker has probably taken the job, so `NeedsPoll` polls before it claims.
-        let has_other_work = self.planner.candidates().next().is_some();
-        for queue in self
-            .standby
-            .take_due(cx, Deferral::Standby, running, has_other_work)
-        {
-            self.reconsider(queue, Readiness::NeedsPoll);
-        }
-    }
-
-    /// Makes the next round look at a queue.
-    fn reconsider(&mut self, queue: usize, readiness: Readiness) {
-        self.is_waiting_for_alarm_or_slot = false;
-        self.planner.queues[queue] = readiness;
-        self.histories[queue].lacks_wake = false;
-        self.histories[queue].empty_claim_min_priority = None;
     }
 
     /// The number of jobs that may be claimed from a queue.
