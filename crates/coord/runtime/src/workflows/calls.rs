@@ -38,7 +38,7 @@ impl Attempt {
         let reserved = self.reserve(&name)?;
 
         let body = async {
-            let value = match self.find_step(&call, &name).await? {
+            let value = match self.reach_step(&call, &name).await? {
                 // A step without a value is a wait or a sleep that has not ended, and one with children is a spawn.
                 Some(step) if step.value.is_none() || step.children.is_some() => {
                     return Err(wrong_step_kind(&name));
@@ -46,26 +46,33 @@ impl Attempt {
                 Some(step) if step.is_signal() => return Err(taken_by_signal(&name)),
                 Some(step) => self.await_value(&call, step, StepDeadline::UNUSED).await?,
                 None => {
-                    self.admit_new_step(&call, &name).await?;
-                    call.wait_for_permit(Rank::Start).await;
-                    // A worker that is shutting down starts no new work, and gives the job back to its queue. That
-                    // would release its locks, so a job with one uses the grace period.
-                    if self.stopping.is_cancelled() && !self.holds_lock() {
-                        return Err(JobError::release());
-                    }
-                    if self.replay().has_lost_claim {
-                        return Err(lost_claim());
-                    }
-
+                    self.wait_to_start(&call, &name).await?;
                     let value = encode(&call.run_work(Box::pin(work())).await?).map_err(permanent_error)?;
                     self.save(&call, &name, value).await?
                 }
             };
 
+            // A call without a value frees its name, so that the handler can try the step again.
             reserved.keep();
             self.decode(&name, &value)
         };
         run_holding_back_error(&call, body).await
+    }
+
+    /// Waits until the work of a step that is not saved may begin. That includes the check whether the step shows a
+    /// change of the handler's code.
+    async fn wait_to_start(&self, call: &Call<'_>, name: &Name) -> Result<(), JobError> {
+        self.admit_new_step(call, name).await?;
+        call.wait_for_permit(Rank::Start).await;
+        // A worker that is shutting down starts no new work, and gives the job back to its queue. That
+        // would release its locks, so a job with one uses the grace period.
+        if self.stopping.is_cancelled() && !self.holds_lock() {
+            return Err(JobError::release());
+        }
+        if self.replay().has_lost_claim {
+            return Err(lost_claim());
+        }
+        Ok(())
     }
 
     /// Saves the result of a step, and returns the stored value once the call has its permit. If the step was already
@@ -122,7 +129,7 @@ impl Attempt {
         let (call, name) = self.begin_call(name)?;
         let body = async {
             let was_loaded = self.replay().is_loaded();
-            match self.find_step(&call, &name).await?.and_then(|step| step.value) {
+            match self.reach_step(&call, &name).await?.and_then(|step| step.value) {
                 // A signal may have arrived since the cache was filled.
                 None if was_loaded => self.read_value(&name).await,
                 found => Ok(found),
@@ -165,9 +172,9 @@ impl Attempt {
         Some(step.begin_order.unwrap_or(0))
     }
 
-    /// Returns a step from the cache, and notes that the handler has reached it. All steps are read at the first call, and
+    /// Notes that the handler has reached a step, and returns it from the cache. All steps are read at the first call, and
     /// again if this step may have been stored since.
-    pub(super) async fn find_step(&self, call: &Call<'_>, name: &Name) -> Result<Option<Step>, JobError> {
+    pub(super) async fn reach_step(&self, call: &Call<'_>, name: &Name) -> Result<Option<Step>, JobError> {
         if !self.replay().is_loaded() {
             call.wait_for_permit(Rank::Load).await;
         }

@@ -232,11 +232,13 @@ impl ExecWorker {
 
     /// Starts the program with the job's id, attempt number and claim token in its environment.
     fn start(&self, job: &Attempt) -> io::Result<Program> {
-        let values = [job.id, job.attempts, job.token()].map(|number| number.to_string());
+        let [id_variable, attempt_variable, token_variable] = JOB_VARIABLES;
         let mut command = Command::new(&self.args.exec[0]);
         command
             .args(&self.args.exec[1..])
-            .envs(JOB_VARIABLES.into_iter().zip(values))
+            .env(id_variable, job.id.to_string())
+            .env(attempt_variable, job.attempts.to_string())
+            .env(token_variable, job.token().to_string())
             .stdin(Stdio::piped())
             .stderr(Stdio::piped());
         // `Contained` kills the program's children when it exits.

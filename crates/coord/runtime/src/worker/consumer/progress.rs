@@ -70,8 +70,8 @@ pub(super) struct ConsumerProgress<'a> {
     stored: LastRead,
     /// True if `run_batch` has just loaded `stored`, so that `next_batch` need not load it again.
     is_offset_fresh: bool,
-    /// True once this replica has loaded `stored` under its present lock.
-    has_loaded: bool,
+    /// Decides where `read_or_create` begins a consumer that is missing: at `stored.offset`, or like a new one.
+    has_loaded_under_lock: bool,
     /// The failed attempts at the stored offset.
     failures: i64,
     /// Batches have a single event until the offset reaches this one.
@@ -91,7 +91,7 @@ impl<'a> ConsumerProgress<'a> {
                 has_failure: false,
             },
             is_offset_fresh: false,
-            has_loaded: false,
+            has_loaded_under_lock: false,
             failures: 0,
             narrowed_up_to: 0,
             running_batch: None,
@@ -104,7 +104,7 @@ impl<'a> ConsumerProgress<'a> {
 
     /// Notes that this replica has got the lock, so that a consumer that is missing now is created like a new one.
     pub(super) fn note_new_lock(&mut self) {
-        self.has_loaded = false;
+        self.has_loaded_under_lock = false;
     }
 
     /// True if the consumer has another version than this replica (CS-28).
@@ -125,7 +125,7 @@ impl<'a> ConsumerProgress<'a> {
                 return Ok(stored);
             }
 
-            let offset = if self.has_loaded {
+            let offset = if self.has_loaded_under_lock {
                 // The stream was deleted under the running consumer, which must notice the events that it has missed.
                 self.stored.offset.min(stream.newest_offset().await?)
             } else if options.starts_at_newest {
@@ -144,7 +144,7 @@ impl<'a> ConsumerProgress<'a> {
     /// Reads the stored state, and returns whether the offset or the version has changed.
     pub(super) async fn load(&mut self) -> Result<bool> {
         let stored = self.read_or_create().await?;
-        self.has_loaded = true;
+        self.has_loaded_under_lock = true;
         let has_moved = (stored.offset, stored.version) != (self.stored.offset, self.stored.version);
         // A seek backwards ends the narrowing.
         if stored.offset < self.stored.offset {
@@ -196,6 +196,7 @@ impl<'a> ConsumerProgress<'a> {
                 return Ok(None);
             }
             let Consumer { stream, name, .. } = self.consumer;
+            // There is no count if the consumer has moved since the read, which is then repeated.
             if let Some(missed) = stream
                 .count_missed(name, self.stored.offset, events[0].offset)
                 .await?

@@ -31,7 +31,7 @@ impl Attempt {
         let jobs = check_children(queue, jobs)?;
 
         let body = async {
-            match self.find_step(&call, &name).await? {
+            match self.reach_step(&call, &name).await? {
                 Some(step) if step.children.is_none() => return Err(wrong_step_kind(&name)),
                 // An earlier run has spawned the children.
                 Some(step) => {
@@ -94,7 +94,7 @@ impl Attempt {
             self.transaction.has_locked_job.fetch_or(is_new, Relaxed);
             if !is_new
                 && self
-                    .find_step(&call, &name)
+                    .reach_step(&call, &name)
                     .await?
                     .is_some_and(|step| step.children.is_none())
             {

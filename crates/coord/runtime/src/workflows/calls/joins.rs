@@ -109,7 +109,7 @@ impl Attempt {
         let (call, name) = self.begin_call(name)?;
         let body = async {
             let found = self
-                .find_step(&call, &name)
+                .reach_step(&call, &name)
                 .await?
                 .filter(|step| step.children.is_some());
             let mut step = found.ok_or_else(|| {

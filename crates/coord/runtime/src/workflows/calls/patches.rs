@@ -99,7 +99,7 @@ impl Attempt {
 
     /// Returns a patch's note. If there is none, this first lets the handler's other futures reach their saved steps.
     async fn find_patch(&self, call: &Call<'_>, note: &Name) -> Result<Option<Step>, JobError> {
-        let is_saved = self.find_step(call, note).await?.is_some();
+        let is_saved = self.reach_step(call, note).await?.is_some();
 
         // `Recorded(0)` lets a saved decision continue before the results of all saved steps. `Rank::Patch` comes after
         // those results, because a new decision depends on which saved steps remain unreached.
@@ -107,7 +107,7 @@ impl Attempt {
         call.wait_for_permit(rank).await;
 
         // A concurrent call may have saved the note in the meantime.
-        self.find_step(call, note).await
+        self.reach_step(call, note).await
     }
 
     /// Decides and saves whether a patch applies. It does if no saved step is left to replay.

@@ -111,7 +111,7 @@ impl Attempt {
         let timer = self.next_timeout(name);
 
         let call = self.sequencer.enter();
-        let found = call.run(self.find_step(&call, &value_step)).await?;
+        let found = call.run(self.reach_step(&call, &value_step)).await?;
         drop(call);
 
         // A value that is already there needs no timeout. But if an earlier run has saved a timeout, it may have won
@@ -166,7 +166,7 @@ impl Attempt {
     ) -> Result<T, JobError> {
         let call = self.sequencer.enter();
         let body = async {
-            let step = self.find_step(&call, name).await?;
+            let step = self.reach_step(&call, name).await?;
 
             // The wait is new if its step is missing, or was only created by an early signal. A new step may mean that
             // the handler's code has changed, so check that the code still fits the job's saved steps.

@@ -12,8 +12,8 @@
 //! - A call returns an error, and the job goes to sleep, only when no step's work is running.
 //! - A *stalled* call, which the handler has stopped polling, holds up neither of those.
 //!
-//! Saved values rank by the order in which an earlier run returned them. A *decision* is a rank that returns no value and
-//! starts no work, such as a patch's.
+//! Saved values rank by the *order* in which an earlier run returned them. They are followed by *decisions*, which return
+//! no value and start no work, such as a patch's. Then come new values, errors, and at last the start of new work.
 //!
 //! A step's *work* is the closure that computes its value. [`OtherWork`] is whatever else the handler awaits. It is *hidden*
 //! if the handler runs in another process.
@@ -99,9 +99,10 @@ struct Calls {
     expected_orders: BTreeSet<i64>,
     /// The order of the last step that earlier runs have begun.
     last_saved_order: Option<i64>,
+    /// Tracks the saved steps that the handler has not reached, which may show that its code has changed.
     progress: ReplayProgress,
     /// The waker of the task that runs the handler. The driver sets it after the first call.
-    task: Option<Waker>,
+    task_waker: Option<Waker>,
 }
 
 impl Calls {
@@ -280,7 +281,7 @@ impl Sequencer {
     /// Returns the waker of the handler's task. Unlike the clones of the handler's own waker, its clones do not count
     /// as other work.
     pub(crate) fn task_waker(&self) -> Option<Waker> {
-        self.calls().task.clone()
+        self.calls().task_waker.clone()
     }
 
     /// Classifies the handler's other work. `has_other_futures` is true if a future that is not a call holds its waker.

@@ -1,7 +1,11 @@
 //! Polls a job's handler, and decides what follows whenever the handler is *idle*: pending, and not woken (CP-07).
 //!
-//! The driver gives the next permit, waits for the handler's other work, or ends the run so that the job sleeps. [The
-//! sequencer](super) has the calls and the invariants.
+//! The driver gives the next permit, waits for the handler's *other work*, or ends the run so that the job sleeps. Other work
+//! is whatever the handler awaits besides its calls. It shows as a clone of the handler's waker that no call holds, unless
+//! it is *hidden* in another process.
+//!
+//! A call has *stalled* if the handler has stopped polling it, like a pinned future outside its `select!`. The driver finds
+//! that out by waking the call. [The sequencer](super) has the calls and the invariants.
 
 use std::{
     pin::Pin,
@@ -113,7 +117,7 @@ pub(crate) struct Driver<'s> {
     /// The time at which such a step first kept the job awake. Each permit resets it.
     stalled_since: Option<Instant>,
     /// The timer of `DriverDecision::Wait`.
-    pause: Option<BoxFuture<'static, ()>>,
+    wait_timer: Option<BoxFuture<'static, ()>>,
     /// The timer of `DriverDecision::StayAwake`.
     recheck_timer: Option<BoxFuture<'static, ()>>,
 }
@@ -127,7 +131,7 @@ impl<'s> Driver<'s> {
             other_work_wait: None,
             longest_stall,
             stalled_since: None,
-            pause: None,
+            wait_timer: None,
             recheck_timer: None,
         }
     }
@@ -147,7 +151,7 @@ impl<'s> Driver<'s> {
         }
 
         let handler_waker = Arc::clone(self.waker.get_or_insert_default());
-        self.sequencer.calls().task = Some(cx.waker().clone());
+        self.sequencer.calls().task_waker = Some(cx.waker().clone());
         let waker = Waker::from(Arc::clone(&handler_waker));
         for _ in 0..POLLS_IN_A_ROW {
             // A wake during this poll need not wake the task, because the loop checks `is_woken`.
@@ -171,12 +175,7 @@ impl<'s> Driver<'s> {
             let polls_again = match self.decide(&waker, clones) {
                 DriverDecision::PollAgain => true,
                 DriverDecision::Suspend(suspension) => return Poll::Ready(Err(suspension)),
-                DriverDecision::Wait(pause) => {
-                    self.pause = pause.map(|pause| sleep(pause).boxed());
-                    self.pause
-                        .as_mut()
-                        .is_some_and(|pause| pause.poll_unpin(cx).is_ready())
-                }
+                DriverDecision::Wait(timeout) => self.restart_wait_timer(timeout, cx),
                 DriverDecision::StayAwake => self.recheck_if_due(cx),
             };
             handler_waker.task.register(cx.waker());
@@ -215,7 +214,7 @@ impl<'s> Driver<'s> {
             .first_active(&CallState::Busy)
             .or(working.filter(|_| must_be_alone))
         {
-            return self.test_or_await(calls, id);
+            return self.test_for_stall(calls, id);
         }
 
         // Clones of the handler's waker that no call holds belong to other work. `progress` may then delay the permit.
@@ -248,7 +247,7 @@ impl<'s> Driver<'s> {
 
     /// Tests whether the call that holds up a decision has stalled. If it has passed that test and nothing has changed
     /// since, it is really active, and the driver waits for it.
-    fn test_or_await(&mut self, calls: &mut Calls, id: u64) -> DriverDecision {
+    fn test_for_stall(&mut self, calls: &mut Calls, id: u64) -> DriverDecision {
         let test = StallTest {
             call_id: id,
             changes: calls.changes,
@@ -303,6 +302,14 @@ impl<'s> Driver<'s> {
             steps: calls.awaited_steps().cloned().collect(),
             drops_other_work: has_other_futures,
         })
+    }
+
+    /// Replaces the timer of the previous wait, and returns whether the new one has fired already.
+    fn restart_wait_timer(&mut self, timeout: Option<Duration>, cx: &mut Context<'_>) -> bool {
+        self.wait_timer = timeout.map(|timeout| sleep(timeout).boxed());
+        self.wait_timer
+            .as_mut()
+            .is_some_and(|timer| timer.poll_unpin(cx).is_ready())
     }
 
     /// Wakes the waiting calls if their next check is due, and returns whether it was.
