@@ -7,8 +7,8 @@
 //! Normally there is only the shared lane. A call that needs a lock of a held transaction would
 //! stall its whole batch, so it moves to a lane named after what it waits for ([`Call::lane`]).
 //! Later calls with that name queue behind it. A named lane runs one batch at a time, and is
-//! removed when it is empty. Only a few lanes wait on the server, because each takes a connection
-//! there. The others ask again from time to time.
+//! removed when it is empty. Waiting for the lock on the server takes a connection, so only a few
+//! lanes get a permit for that. The others retry their calls without waiting, at growing intervals.
 
 use std::{
     borrow::Cow,
@@ -237,7 +237,7 @@ impl<C: Call> BatcherState<C> {
             }
             let batch = running.take_calls();
             if !batch.is_empty() {
-                running.run(batch).await;
+                running.execute_and_answer(batch).await;
             }
         }))
     }
@@ -266,10 +266,12 @@ impl<C: Call> BatcherState<C> {
 struct RunningBatch<C: Call> {
     batcher: Arc<BatcherState<C>>,
     lane: LaneId,
+    /// Stays `false` if the runtime has shut down, and drops the future instead of running it.
     was_polled: bool,
 }
 
 impl<C: Call> RunningBatch<C> {
+    /// Takes calls until their weight reaches the limit, so the last one may exceed it.
     fn take_calls(&self) -> Vec<SubmittedCall<C>> {
         let mut lanes = self.batcher.lanes();
         let mut weight = 0_usize;
@@ -290,7 +292,7 @@ impl<C: Call> RunningBatch<C> {
     }
 
     /// Executes the batch, and answers each call or moves it to its named lane.
-    async fn run(&self, batch: Vec<SubmittedCall<C>>) {
+    async fn execute_and_answer(&self, batch: Vec<SubmittedCall<C>>) {
         let calls: Vec<&C> = batch.iter().map(|submitted| &submitted.call).collect();
         self.batcher.database.shared().stats.batches.increment();
 
@@ -362,8 +364,7 @@ impl<C: Call> Drop for RunningBatch<C> {
         };
         lane.running_batches -= 1;
 
-        // A batch that never started means that the runtime has shut down. Dropping the waiting calls answers
-        // them with `Error::Lost`.
+        // Without a runtime, no batch can follow. Dropping the waiting calls answers them with `Error::Lost`.
         let lost = if self.was_polled {
             VecDeque::new()
         } else {
@@ -372,6 +373,7 @@ impl<C: Call> Drop for RunningBatch<C> {
 
         let is_empty = lane.waiting.is_empty();
         let id = mem::take(&mut self.lane);
+        // A named lane has only one batch at a time, so nothing else uses it now.
         if is_empty && let LaneId::Named(name) = &id {
             lanes.named.remove(name);
         }

@@ -6,7 +6,8 @@
 //!
 //! - Each attempt has its own operation timeout. A connection that misses it is cancelled and
 //!   leaves the pool.
-//! - Held transactions, and work that waits for them, never occupy the whole pool.
+//! - Held transactions, and work that waits for them, never occupy the whole pool. They need a permit,
+//!   and there are fewer permits than connections.
 
 mod sending;
 mod statements;
@@ -196,8 +197,8 @@ impl Connections {
         Box::pin(async move {
             let client = PooledConnection::detach(self.connection().await?).client;
             if !self.is_behind_pooler() {
-                let lift = timeouts::lift(SettingScope::Session);
-                self.with_timeout(async { Ok(client.batch_execute(&lift).await?) })
+                let turn_off_timeouts = timeouts::lift(SettingScope::Session);
+                self.with_timeout(async { Ok(client.batch_execute(&turn_off_timeouts).await?) })
                     .await?;
             }
             Ok(client)
@@ -208,6 +209,7 @@ impl Connections {
         matches!(self.route, Route::Pooler)
     }
 
+    /// The idle timeouts with which the server ends the transactions of a silent process.
     pub(crate) fn silence(&self) -> SilenceLimits {
         self.pool.manager().silence
     }
@@ -257,7 +259,7 @@ impl Connections {
         Box::pin(async move { self.connection_with(Planner::Usual, deadline).await })
     }
 
-    /// Takes a connection whose session is set to this choice of the planner.
+    /// Takes a connection, and changes the session's settings for the query planner if they do not suit `planner`.
     async fn connection_with(&self, planner: Planner, deadline: Instant) -> Result<PooledConnection, Error> {
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
         loop {
@@ -274,10 +276,8 @@ impl Connections {
             // The server may allow fewer connections than the pool does. So retry after that refusal, as long as the
             // pool has a connection that can come back, and time is left (DB-15).
             let pause = backoff.pause();
-            if !error.is_connection_limit()
-                || self.pool.status().size == 0
-                || Instant::now() + pause >= deadline
-            {
+            let may_succeed_later = error.is_connection_limit() && self.pool.status().size > 0;
+            if !may_succeed_later || Instant::now() + pause >= deadline {
                 return Err(error);
             }
             sleep(pause).await;

@@ -1,4 +1,7 @@
 //! The handle on one database: the crate's entry point for statements, transactions and wakes.
+//!
+//! [`Database::open`] parses the URL, connects, prepares the tables and starts the background tasks. Most other methods
+//! only forward to a part of `Shared`, the state that the handle shares with those tasks.
 
 use std::{
     fmt,
@@ -15,7 +18,7 @@ use crate::{
     connections::{Connections, Parameter},
     conninfo::process_environment,
     idle, indexes,
-    listener::Listener,
+    listener::ListeningConnection,
     notification::Notification,
     schema,
     shared::Shared,
@@ -40,7 +43,7 @@ pub struct Database {
 /// open.
 struct Handle {
     shared: Arc<Shared>,
-    listener: Listener,
+    listening: ListeningConnection,
 }
 
 impl Database {
@@ -63,6 +66,7 @@ impl Database {
         Box::pin(async move {
             let main = Target::parse(url, &mut options, &process_environment)?;
             options.check()?;
+            // The URL may name another schema, to be used if it already holds a store.
             schema::use_preferred(&main, &mut options).await?;
             let listener_target = match options.listener_url.clone() {
                 // Options come from the main URL alone.
@@ -75,11 +79,11 @@ impl Database {
             prepare_tables(&connections, &main, &options, schemas).await?;
 
             let shared = Arc::new(Shared::new(connections, options, stats));
-            let listener = Listener::start(&shared, listener_target).await?;
+            let listening = ListeningConnection::start(&shared, listener_target).await?;
             spawn_background_tasks(&shared, main, schemas);
 
             Ok(Self {
-                handle: Arc::new(Handle { shared, listener }),
+                handle: Arc::new(Handle { shared, listening }),
             })
         })
     }
@@ -232,12 +236,12 @@ impl Database {
     /// committed before the call (CW-01).
     pub async fn listen(&self, channel: Channel) -> Result<WakeReceiver, Error> {
         self.shared().check_open()?;
-        self.handle.listener.listen(channel).await
+        self.handle.listening.listen(channel).await
     }
 
     /// The way in which wakes of other processes arrive (CW-08).
     pub fn wake_mode(&self) -> WakeMode {
-        self.handle.listener.mode()
+        self.handle.listening.mode()
     }
 
     /// Returns whether the server was a standby at the last check. On a standby, the handle can only read,
@@ -278,7 +282,7 @@ impl Database {
 
     /// The counters since the handle was opened.
     pub fn stats(&self) -> Stats {
-        self.shared().stats.stats(self.handle.listener.channel_count())
+        self.shared().stats.stats(self.handle.listening.channel_count())
     }
 
     /// Ends the handle for all its clones: refuses new operations ([`Error::Closed`]), waits for those under way, and closes
@@ -317,7 +321,7 @@ async fn prepare_tables(
 ) -> Result<(), Error> {
     if !target.migrates && !schemas.is_empty() {
         let versions = schema::read_versions(connections).await?;
-        if !schema::pending(&options.schema, &versions, schemas)?.is_empty() {
+        if !schema::outdated(&options.schema, &versions, schemas)?.is_empty() {
             return Err(Error::NotMigrated(options.schema.clone()));
         }
     }

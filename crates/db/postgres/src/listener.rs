@@ -1,13 +1,18 @@
 //! The listening connection, which receives the wakes of other processes (CW-08).
 //!
+//! A *listener* is a [`WakeReceiver`] of this process. It gets its wakes from the handle's [`WakeHub`], into which the
+//! connection passes each notification.
+//!
 //! One task owns the connection, and is in one of two modes:
 //!
-//! - It listens ([`ListenerTask::serve`]) if a test notification, the *probe*, has arrived after connecting. The test
-//!   is needed because `LISTEN` also succeeds behind a pooler that never delivers a notification.
-//! - Otherwise it polls ([`ListenerTask::poll`]): it wakes all listeners at intervals, and later tries to listen again.
+//! - It listens ([`ListenerTask::listen_until_lost`]) if a test notification, the *probe*, has arrived after connecting.
+//!   The test is needed because `LISTEN` also succeeds behind a pooler that never delivers a notification.
+//! - Otherwise it polls ([`ListenerTask::poll_until_retry`]): it wakes all listeners at intervals, and later tries to
+//!   listen again.
 //!
-//! Postgres keeps no notifications for a lost connection. So after reconnecting, which a switch-over also causes, the
-//! task first listens to every channel again (`connecting.rs`), and then wakes all listeners.
+//! Postgres keeps no notifications for a lost connection. So after reconnecting, which a *switch-over* to another
+//! primary also causes, the task first listens to every channel again (`connecting.rs`), and then wakes all
+//! listeners.
 
 mod connecting;
 mod session;
@@ -67,17 +72,17 @@ impl ListenRequest {
 }
 
 /// The callers' side of the listening connection.
-pub(crate) struct Listener {
+pub(crate) struct ListeningConnection {
     requests: mpsc::Sender<ListenRequest>,
     mode: watch::Receiver<WakeMode>,
     channels: Arc<Channels>,
 }
 
-impl Listener {
+impl ListeningConnection {
     /// Connects, and starts the task that keeps the connection.
     pub(crate) async fn start(shared: &Arc<Shared>, target: Target) -> Result<Self, Error> {
         let (sender, requests) = mpsc::channel(MAX_REQUESTS);
-        let (mode, current) = watch::channel(WakeMode::Reconnecting);
+        let (mode, current_mode) = watch::channel(WakeMode::Reconnecting);
         let probe_channel = Channel::new(format!("{RESERVED}probe:{}", shared.wakes.origin));
         let probe_channel = shared.connections.channel_name(&probe_channel);
         let channels = Arc::<Channels>::default();
@@ -94,7 +99,7 @@ impl Listener {
         started.await.unwrap_or(Err(Error::Closed))?;
         Ok(Self {
             requests: sender,
-            mode: current,
+            mode: current_mode,
             channels,
         })
     }
@@ -135,6 +140,7 @@ impl Channels {
 struct ListenerTask {
     target: Target,
     channels: Arc<Channels>,
+    /// Only this handle uses it. A probe that comes back also shows that all earlier notifications have arrived.
     probe_channel: String,
     mode: watch::Sender<WakeMode>,
     shared: Arc<Shared>,
@@ -162,8 +168,11 @@ impl ListenerTask {
 
             loop {
                 match session.take() {
-                    Some(session) => self.serve(session, &mut requests, &mut switch_overs).await,
-                    None => self.poll(&mut requests, &mut switch_overs).await,
+                    Some(session) => {
+                        self.listen_until_lost(session, &mut requests, &mut switch_overs)
+                            .await;
+                    }
+                    None => self.poll_until_retry(&mut requests, &mut switch_overs).await,
                 }
                 session = self.reconnect(&mut requests).await;
                 self.shared.stats.reconnects.increment();
@@ -180,7 +189,7 @@ impl ListenerTask {
     }
 
     /// Listens to the requested channels until the connection ends or does not answer, or the primary moves.
-    async fn serve(
+    async fn listen_until_lost(
         &self,
         mut session: ListeningSession,
         requests: &mut mpsc::Receiver<ListenRequest>,
@@ -255,7 +264,7 @@ impl ListenerTask {
     }
 
     /// Wakes every listener at each poll interval, until it is time to try to listen again.
-    async fn poll(
+    async fn poll_until_retry(
         &self,
         requests: &mut mpsc::Receiver<ListenRequest>,
         switch_overs: &mut watch::Receiver<u64>,

@@ -72,11 +72,13 @@ impl Migrator {
     /// store is up to date already.
     pub fn script(&self, found: &Versions, schemas: &[Schema]) -> Result<String, Error> {
         let mut statements = Vec::new();
-        for (schema, from) in schema::pending(&self.options.schema, found, schemas)? {
-            statements.extend(schema.refuse_live_workers(from));
-            statements.extend(schema.scripts(from).into_iter().map(str::to_owned));
-            statements.push(schema.create_indexes());
-            statements.push(schema.record_version());
+        for schema::OutdatedComponent { component, from } in
+            schema::outdated(&self.options.schema, found, schemas)?
+        {
+            statements.extend(component.refuse_live_workers(from));
+            statements.extend(component.scripts(from).into_iter().map(str::to_owned));
+            statements.push(component.create_indexes());
+            statements.push(component.record_version());
         }
         if statements.is_empty() {
             return Ok(String::new());

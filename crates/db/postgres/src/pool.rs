@@ -24,8 +24,7 @@ use crate::{
     liveness::{Checkout, Liveness},
     silence::{AppliedLimits, SilenceLimits},
     switch_over::SwitchOver,
-    target::Link,
-    target::Target,
+    target::{DriverConnection, Target},
     timeouts::{self, SettingScope},
 };
 
@@ -168,7 +167,7 @@ impl Manager {
 ///
 /// If a commit's wait for a standby is cancelled, the server only warns, and then reports success. Closing the connection in
 /// between gives the commit an unknown outcome (DB-27).
-async fn drive(mut connection: Link) {
+async fn drive(mut connection: DriverConnection) {
     while let Some(message) = poll_fn(|cx| connection.poll_message(cx)).await {
         match message {
             // Unlike the text, the name of the server's function does not depend on its language.

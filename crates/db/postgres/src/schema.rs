@@ -113,17 +113,27 @@ fn to_versions(rows: &[Row]) -> Versions {
     rows.iter().map(|row| (row.get(0), row.get(1))).collect()
 }
 
-/// The components whose tables are missing (version 0) or old, each with its version in the
-/// database.
-pub(crate) fn pending<'s>(
+/// A component whose tables are missing or old.
+#[derive(Clone, Copy)]
+pub(crate) struct OutdatedComponent<'s> {
+    pub(crate) component: &'s Schema,
+    /// The version in the database, or 0 if the tables are missing.
+    pub(crate) from: i64,
+}
+
+/// Fails if a component's tables are newer than this build.
+pub(crate) fn outdated<'s>(
     schema_name: &str,
     versions: &Versions,
     schemas: &'s [Schema],
-) -> Result<Vec<(&'s Schema, i64)>, Error> {
+) -> Result<Vec<OutdatedComponent<'s>>, Error> {
     let mut outdated_components = Vec::new();
     for schema in schemas {
         match versions.status(schema.component, schema.upgrades) {
-            VersionStatus::Outdated(found) => outdated_components.push((schema, found)),
+            VersionStatus::Outdated(from) => outdated_components.push(OutdatedComponent {
+                component: schema,
+                from,
+            }),
             VersionStatus::TooNew(found) => {
                 return Err(Error::NewerSchema {
                     schema: schema_name.to_owned(),

@@ -4,6 +4,9 @@
 //! `target_session_attrs` asks for. Unlike libpq, the process remembers the silent servers
 //! (`silent_servers.rs`), and tries them last. Otherwise each new connection would wait for a dead
 //! host again.
+//!
+//! The steps nest: [`Target::connect`] tries each role on each server, [`Server::try_addresses`] each address of a
+//! server's name, and [`Server::log_in`] up to two TLS modes on one address.
 
 // Git ignores a folder named `target`, so this module is a file beside this one.
 #[path = "target_parsing.rs"]
@@ -27,8 +30,8 @@ use crate::{
 };
 
 /// A client, and its connection, which a task must poll.
-pub(crate) type Connected = (Client, Link);
-pub(crate) type Link = Connection<Socket, <Maker as MakeTlsConnect<Socket>>::Stream>;
+pub(crate) type Connected = (Client, DriverConnection);
+pub(crate) type DriverConnection = Connection<Socket, <Maker as MakeTlsConnect<Socket>>::Stream>;
 
 const ROLE_QUERY: &str = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only')::boolean";
 
@@ -57,7 +60,7 @@ struct Server {
     /// The host and the port, for errors.
     name: String,
     /// The name and the `hostaddr`, by which the process remembers a silent server.
-    key: String,
+    silence_key: String,
     config: Config,
     password_file: Option<PasswordFile>,
     ssl_mode: SslMode,
@@ -102,6 +105,24 @@ impl From<Result<Option<Connected>, tokio_postgres::Error>> for Attempt {
     }
 }
 
+/// Why no server was usable.
+#[derive(Default)]
+struct Failures {
+    /// The first error that waiting does not cure, such as a wrong password.
+    lasting_refusal: Option<Error>,
+    /// The error of a server without a free connection, for which the pool waits (DB-15).
+    full_server: Option<Error>,
+    /// One for each attempt.
+    reasons: Vec<String>,
+}
+
+impl Failures {
+    fn into_most_useful_error(self) -> Error {
+        let specific = self.lasting_refusal.or(self.full_server);
+        specific.unwrap_or_else(|| Error::NoServer(self.reasons.join("; ")))
+    }
+}
+
 /// A requirement that `target_session_attrs` makes of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Role {
@@ -123,17 +144,17 @@ impl Target {
     }
 
     /// The servers and roles to try, in order. Servers that were silent come last (DB-43).
-    fn attempts(&self) -> Vec<(Role, &Server)> {
+    fn candidates(&self) -> Vec<(Role, &Server)> {
         let mut servers: Vec<_> = self.servers.iter().collect();
         if self.tries_in_random_order {
             fastrand::shuffle(&mut servers);
         }
 
         let for_role = |role: &Role| servers.iter().map(|server| (*role, *server)).collect::<Vec<_>>();
-        let mut attempts: Vec<_> = self.roles.iter().flat_map(for_role).collect();
+        let mut candidates: Vec<_> = self.roles.iter().flat_map(for_role).collect();
         // The sort is stable, and `false` comes first, so the other servers keep their order.
-        attempts.sort_by_cached_key(|(_, server)| silent_servers::is_silent(&server.key));
-        attempts
+        candidates.sort_by_cached_key(|(_, server)| silent_servers::is_silent(&server.silence_key));
+        candidates
     }
 
     /// Finds out in the background whether silent servers are back, so that they regain their places.
@@ -141,7 +162,7 @@ impl Target {
         for server in &self.servers {
             // Only one caller in each interval gets `true`. A check takes at most two time limits: one to connect, and
             // one to close.
-            if silent_servers::take_check(&server.key, 2 * server.connect_timeout()) {
+            if silent_servers::take_check(&server.silence_key, 2 * server.connect_timeout()) {
                 let server = server.clone();
                 let tls = self.tls.clone();
                 tokio::spawn(async move {
@@ -160,14 +181,12 @@ impl Target {
     pub(crate) async fn connect(&self) -> Result<Connected, Error> {
         self.spawn_checks_of_silent_servers();
 
-        let mut lasting_refusal = None;
-        let mut reasons = Vec::new();
-        let mut full_server = None;
-        for (role, server) in self.attempts() {
+        let mut failures = Failures::default();
+        for (role, server) in self.candidates() {
             let attempt = if self.timeout_covers_login {
                 server.connect_in_time(&self.tls, role).await
             } else {
-                server.connect(None, &self.tls, role).await.into()
+                server.connect_in_role(None, &self.tls, role).await.into()
             };
             let reason = match attempt {
                 Attempt::Connected(connected) => return Ok(*connected),
@@ -177,22 +196,17 @@ impl Target {
                     let error = Error::connect(error);
                     // The error of a single server is returned as it is.
                     if self.servers.len() == 1 || !error.is_unavailable() {
-                        lasting_refusal.get_or_insert(error);
+                        failures.lasting_refusal.get_or_insert(error);
                     } else if error.is_connection_limit() {
-                        full_server = Some(error);
+                        failures.full_server = Some(error);
                     }
                     reason
                 }
                 Attempt::TimedOut => "it did not answer in time".to_owned(),
             };
-            reasons.push(format!("{}: {reason}", server.name));
+            failures.reasons.push(format!("{}: {reason}", server.name));
         }
-
-        // A lasting refusal, such as a wrong password, is the most useful error. Next comes a full
-        // server, for which the pool waits (DB-15).
-        Err(lasting_refusal
-            .or(full_server)
-            .unwrap_or_else(|| Error::NoServer(reasons.join("; "))))
+        Err(failures.into_most_useful_error())
     }
 
     /// The host and port of each server.
@@ -233,8 +247,8 @@ impl Server {
             .expect("each server has a default")
     }
 
-    /// As [`connect`](Self::connect), within `connect_timeout`, and remembers whether the server
-    /// was silent.
+    /// Limits the lookup of the name and each address to `connect_timeout`, and remembers whether the server was
+    /// silent.
     ///
     /// The driver's timeout covers only the TCP handshake. A server that hangs after it must not
     /// prevent the attempt on the next one.
@@ -245,7 +259,7 @@ impl Server {
             Err(_) => Attempt::TimedOut,
         };
 
-        silent_servers::record(&self.key, attempt.was_silent());
+        silent_servers::record(&self.silence_key, attempt.was_silent());
         attempt
     }
 
@@ -265,7 +279,7 @@ impl Server {
         for address in addresses {
             attempt = timeout(
                 self.connect_timeout(),
-                Box::pin(self.connect(*address, tls, role)),
+                Box::pin(self.connect_in_role(*address, tls, role)),
             )
             .await
             .map_or(Attempt::TimedOut, Attempt::from);
@@ -277,7 +291,7 @@ impl Server {
     }
 
     /// Connects. `None` if the server does not have this role.
-    async fn connect(
+    async fn connect_in_role(
         &self,
         address: Option<IpAddr>,
         tls: &Connector,

@@ -163,7 +163,7 @@ impl Server {
         Ok(Self {
             name: format!("{host}:{port}"),
             // Servers can share a name.
-            key: format!("{host}:{port} {address}"),
+            silence_key: format!("{host}:{port} {address}"),
             config,
             password_file,
             ssl_mode,
@@ -486,11 +486,11 @@ mod tests {
         let url = "postgres://shared,shared,shared/app?hostaddr=127.0.0.1,127.0.0.2,127.0.0.3\
             &target_session_attrs=prefer-standby";
         let target = Target::parse(url, &mut Options::default(), &|_| None).unwrap();
-        crate::silent_servers::record(&target.servers[0].key, true);
+        crate::silent_servers::record(&target.servers[0].silence_key, true);
 
         let describe =
             |(role, server): (Role, &Server)| format!("{role:?} {}", server.config.get_hostaddrs()[0]);
-        let attempts: Vec<_> = target.attempts().into_iter().map(describe).collect();
+        let attempts: Vec<_> = target.candidates().into_iter().map(describe).collect();
         assert_eq!(
             attempts,
             [

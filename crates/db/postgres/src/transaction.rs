@@ -69,11 +69,23 @@ pub enum TransactionMode {
     Snapshot,
 }
 
+impl TransactionMode {
+    fn isolation(self) -> &'static str {
+        match self {
+            Self::Held | Self::Short => "READ COMMITTED",
+            Self::Snapshot => "REPEATABLE READ READ ONLY",
+        }
+    }
+}
+
 /// A template and its parameters.
 type Query<'q> = (&'q str, &'q [Parameter<'q>]);
 
 /// A transaction, and the rows of each of its first queries.
 type Begun = (OpenTransaction, Vec<Vec<Row>>);
+
+/// The driver's answer to a request, or `None` if the request has timed out.
+type Answer<T> = Option<Result<T, tokio_postgres::Error>>;
 
 /// Begins a transaction with some `SET LOCAL` statements, and runs its first queries in the same round trip.
 pub async fn begin_with_queries(
@@ -143,11 +155,7 @@ impl OpenTransaction {
             loop {
                 transaction.connection = Some(shared.connections.connection_by(deadline).await?);
                 let answer = transaction.send_begin(mode, settings, queries, deadline);
-                // Both kinds of timeout, this one and that of a statement, become `None`.
-                let answer = timeout_at(deadline, answer)
-                    .await
-                    .ok()
-                    .and_then(Result::transpose);
+                let answer = timeout_at(deadline, answer).await.ok().flatten();
                 match transaction.disconnect_if_lost(answer) {
                     Err(error) if error.is_lost_connection() && !is_retry => is_retry = true,
                     other => return Ok((transaction, other?)),
@@ -156,14 +164,14 @@ impl OpenTransaction {
         })
     }
 
-    /// Sends `BEGIN` and the first statements together. Returns `None` if the deadline passes.
+    /// Sends `BEGIN` and the first statements together, and starts the pings of a short transaction.
     async fn send_begin(
         &mut self,
         mode: TransactionMode,
         settings: &str,
         queries: &[Query<'_>],
         deadline: Instant,
-    ) -> Result<Option<Vec<Vec<Row>>>, tokio_postgres::Error> {
+    ) -> Answer<Vec<Vec<Row>>> {
         let connections = &self.shared.connections;
         let connection = self
             .connection
@@ -172,7 +180,10 @@ impl OpenTransaction {
         let mut statements = Vec::with_capacity(queries.len());
         for (template, parameters) in queries {
             let ready = connections.prepare_at_first_use(connection, template, parameters);
-            statements.push((ready.await?, *parameters));
+            match ready.await {
+                Ok(ready) => statements.push((ready, *parameters)),
+                Err(error) => return Some(Err(error)),
+            }
         }
 
         let limits = connections.silence();
@@ -184,13 +195,9 @@ impl OpenTransaction {
         } else {
             limits.for_held(connection.has_tcp_timeout)
         };
-        let isolation = if mode == TransactionMode::Snapshot {
-            "REPEATABLE READ READ ONLY"
-        } else {
-            "READ COMMITTED"
-        };
         let begin = format!(
-            "BEGIN ISOLATION LEVEL {isolation}; {settings}{}; {set_idle_timeout}",
+            "BEGIN ISOLATION LEVEL {}; {settings}{}; {set_idle_timeout}",
+            mode.isolation(),
             connection.local_settings
         );
 
@@ -199,8 +206,12 @@ impl OpenTransaction {
             .iter()
             .map(|(ready, parameters)| connections.send(connection, ready, parameters, deadline));
         let (started, answers) = join(connection.batch_execute(&begin), join_all(answers)).await;
-        started?;
-        answers.into_iter().map(Option::transpose).collect()
+        if let Err(error) = started {
+            return Some(Err(error));
+        }
+        // The first statement that has failed or timed out decides.
+        let rows: Result<Option<_>, _> = answers.into_iter().map(Option::transpose).collect();
+        rows.transpose()
     }
 
     /// Returns `true` if it was begun on this handle, or on a clone of it.
@@ -260,20 +271,15 @@ impl OpenTransaction {
         parameters: &'a [Parameter<'a>],
     ) -> BoxFuture<'a, Result<ReadyStatement, tokio_postgres::Error>> {
         let connections = &self.shared.connections;
-        let is_short = self.pings.is_some();
-        if is_short {
+        if self.is_short() {
             Box::pin(connections.prepare_at_first_use(client, template, parameters))
         } else {
             Box::pin(connections.prepare(client, template, parameters))
         }
     }
 
-    /// Turns the driver's answer into a result. The connection is closed if it has failed, or if the request has timed
-    /// out (`None`).
-    fn disconnect_if_lost<T>(
-        &mut self,
-        answer: Option<Result<T, tokio_postgres::Error>>,
-    ) -> Result<T, Error> {
+    /// Turns an answer into a result. The connection is closed if it has failed, or if the request has timed out.
+    fn disconnect_if_lost<T>(&mut self, answer: Answer<T>) -> Result<T, Error> {
         self.note_use();
         let Some(answer) = answer else {
             return Err(self.cancel_timed_out(CommitPhase::BeforeCommit));
@@ -287,6 +293,11 @@ impl OpenTransaction {
             }
             error
         })
+    }
+
+    /// Turns `false` with [`hold_longer`], and when the connection is gone.
+    fn is_short(&self) -> bool {
+        self.pings.is_some()
     }
 
     /// Keeps the pings going. They stop once the transaction is unused for about as long as a held one may be idle.
@@ -345,29 +356,29 @@ impl OpenTransaction {
             let connections = &self.shared.connections;
             let client = self.use_connection()?;
             let deadline = connections.deadline();
-            match timeout_at(deadline, self.prepare(client, template, parameters)).await {
-                Err(_) => return Err(self.cancel_timed_out(CommitPhase::BeforeCommit)),
+            let ready = match timeout_at(deadline, self.prepare(client, template, parameters)).await {
+                Ok(Ok(ready)) => ready,
                 Ok(Err(error)) => return Err(Error::statement(error, CommitPhase::BeforeCommit)),
-                Ok(Ok(ready)) => {
-                    // Behind a pooler, a ping after the commit would occupy a session.
-                    if let Some(pings) = &self.pings {
-                        pings.stop();
-                    }
-                    let last = connections.send(client, &ready, parameters, deadline);
-                    let commit = timeout_at(deadline, client.batch_execute("COMMIT"));
-                    join(last, commit).await
-                }
+                Err(_) => return Err(self.cancel_timed_out(CommitPhase::BeforeCommit)),
+            };
+
+            // Behind a pooler, a ping after the commit would occupy a session.
+            if let Some(pings) = &self.pings {
+                pings.stop();
             }
+            let last = connections.send(client, &ready, parameters, deadline);
+            let commit = timeout_at(deadline, client.batch_execute("COMMIT"));
+            join(last, commit).await
         };
 
-        let rows = match (last_statement, commit) {
+        let rows = match (last_statement, commit.ok()) {
             // One of them has timed out.
-            (None, _) | (_, Err(_)) => return Err(self.cancel_timed_out(CommitPhase::Commit)),
+            (None, _) | (_, None) => return Err(self.cancel_timed_out(CommitPhase::Commit)),
             // After a failed statement the commit rolls back. After a lost connection it may have succeeded.
-            (Some(Err(error)), _) | (Some(Ok(_)), Ok(Err(error))) => {
+            (Some(Err(error)), _) | (Some(Ok(_)), Some(Err(error))) => {
                 return Err(Error::statement(error, CommitPhase::Commit));
             }
-            (Some(Ok(rows)), Ok(Ok(()))) => rows,
+            (Some(Ok(rows)), Some(Ok(()))) => rows,
         };
 
         // Return the connection to the pool now, or `Drop` would send a needless rollback.

@@ -3,6 +3,9 @@
 //! Each try of [`migrate`] is one transaction: [`Migration::begin_if_outdated`] opens it and takes the advisory lock,
 //! and [`Migration::finish`] runs the scripts and commits.
 //!
+//! A [`Schema`] describes one component. In this file, "the schema" is the Postgres schema that holds the tables of
+//! all components, and the table of their versions.
+//!
 //! # Invariants
 //!
 //! - All components are brought up to date in one transaction, so a failed upgrade changes nothing.
@@ -16,8 +19,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_postgres::{error::SqlState, types::Type};
 
 use super::{
-    ALL_VERSIONS, CREATE_VERSIONS_TABLE, HAS_VERSIONS, SHARED_SCRIPTS, Schema, pending, restore, to_versions,
-    version_statement,
+    ALL_VERSIONS, CREATE_VERSIONS_TABLE, HAS_VERSIONS, OutdatedComponent, SHARED_SCRIPTS, Schema, outdated,
+    restore, to_versions, version_statement,
 };
 use crate::{
     Error,
@@ -91,6 +94,7 @@ pub(crate) async fn migrate(
             Err(Error::Migration { cause, .. } | Error::Statement { cause, .. })
                 if cause.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) =>
             {
+                // Who holds the locks decides how long the next try waits for them.
                 let holders = lock_tries::holders(&connection, connections.schema());
                 let holders = timeout(connections.timeout(), holders).await;
                 let has_time = tries.retry(duration, holders.unwrap_or_default());
@@ -147,7 +151,7 @@ impl Migration<'_> {
         check_server(server.get("version_number"), server.get("version"))?;
         self.connections.set_encoding(server.get("encoding"));
 
-        let has_versions = self.query_bool(HAS_VERSIONS).await?;
+        let has_versions = self.ask_about_schema(HAS_VERSIONS).await?;
         if has_versions && self.outdated_components().await?.is_empty() {
             if !self.components.is_empty() {
                 restore::record_if_restored(self.connections, self.client).await;
@@ -210,25 +214,22 @@ impl Migration<'_> {
         self.execute(&tries.set_lock_timeout()).await?;
 
         // Another process may have created the schema. Check first, because creating one needs an extra privilege.
-        if !self.query_bool(HAS_SCHEMA).await? {
+        if !self.ask_about_schema(HAS_SCHEMA).await? {
             self.create_schema().await?;
         }
-        if !self.query_bool(HAS_VERSIONS).await? {
+        if !self.ask_about_schema(HAS_VERSIONS).await? {
             self.create_versions_table().await?;
         }
         self.create_shared_functions().await?;
 
         let outdated_components = self.outdated_components().await?;
-        for (component, from) in &outdated_components {
-            if let Some(refusal) = component.refuse_live_workers(*from) {
+        for &OutdatedComponent { component, from } in &outdated_components {
+            if let Some(refusal) = component.refuse_live_workers(from) {
                 self.run_component_script(component, &refusal).await?;
             }
         }
-        for (component, from) in outdated_components {
-            self.upgrade(component, from).await?;
-            if let Some(report) = component.upgrade_report.filter(|_| from > 0) {
-                self.log_report(report).await?;
-            }
+        for component in outdated_components {
+            self.upgrade(component).await?;
         }
         Ok(())
     }
@@ -237,7 +238,7 @@ impl Migration<'_> {
     /// another program.
     async fn create_versions_table(&self) -> Result<(), Error> {
         let unrecorded_components = self.unrecorded_components().await?;
-        if unrecorded_components.is_empty() && self.query_bool(HAS_TABLES).await? {
+        if unrecorded_components.is_empty() && self.ask_about_schema(HAS_TABLES).await? {
             return Err(Error::ForeignSchema(self.connections.schema().to_owned()));
         }
         self.execute(CREATE_VERSIONS_TABLE).await?;
@@ -250,7 +251,10 @@ impl Migration<'_> {
     /// Runs each script that all components share, unless the function that it creates exists.
     async fn create_shared_functions(&self) -> Result<(), Error> {
         for (function, script) in SHARED_SCRIPTS {
-            if !self.query_bool(&format!("{HAS_FUNCTION} '{function}'")).await? {
+            if !self
+                .ask_about_schema(&format!("{HAS_FUNCTION} '{function}'"))
+                .await?
+            {
                 self.execute(script).await?;
             }
         }
@@ -285,8 +289,7 @@ impl Migration<'_> {
         }
     }
 
-    /// The components whose tables are missing or old, each with its version in the database.
-    async fn outdated_components(&self) -> Result<Vec<(&Schema, i64)>, Error> {
+    async fn outdated_components(&self) -> Result<Vec<OutdatedComponent<'_>>, Error> {
         // A caller without components, such as `esker doctor`, needs no privilege to read the versions.
         if self.components.is_empty() {
             return Ok(Vec::new());
@@ -295,60 +298,64 @@ impl Migration<'_> {
             .client
             .query_typed(&self.connections.sql(ALL_VERSIONS), &[])
             .await?;
-        pending(self.connections.schema(), &to_versions(&rows), self.components)
+        outdated(self.connections.schema(), &to_versions(&rows), self.components)
     }
 
     /// The components whose tables exist, but were created before versions were recorded.
     async fn unrecorded_components(&self) -> Result<Vec<&Schema>, Error> {
         let mut found = Vec::new();
-        for schema in self.components {
-            if let Some(query) = schema.unrecorded
-                && self.query_bool(query).await?
+        for component in self.components {
+            if let Some(query) = component.unrecorded
+                && self.ask_about_schema(query).await?
             {
-                found.push(schema);
+                found.push(component);
             }
         }
         Ok(found)
     }
 
-    /// Runs one component's scripts from the version `from`, where 0 creates its tables, and records the new version.
-    async fn upgrade(&self, schema: &Schema, from: i64) -> Result<(), Error> {
-        let component = schema.component;
-        for script in schema.scripts(from) {
-            self.run_component_script(schema, script).await?;
+    /// Creates or upgrades one component's tables, and records the new version.
+    async fn upgrade(&self, outdated: OutdatedComponent<'_>) -> Result<(), Error> {
+        let OutdatedComponent { component, from } = outdated;
+        let is_new = from == 0;
+        for script in component.scripts(from) {
+            self.run_component_script(component, script).await?;
         }
 
         // New tables are empty, so their deferred indexes cost nothing.
-        if from == 0 {
-            self.execute(&schema.create_indexes()).await?;
+        if is_new {
+            self.execute(&component.create_indexes()).await?;
         }
-        self.execute(&schema.record_version()).await?;
+        self.execute(&component.record_version()).await?;
 
         let schema = self.connections.schema();
-        if from > 0 {
-            tracing::warn!(
-                schema,
-                component,
-                "the tables were upgraded; older versions of Esker can no longer use them"
-            );
-        } else {
-            tracing::debug!(schema, component, "the tables were created");
+        if is_new {
+            tracing::debug!(schema, component = component.component, "the tables were created");
+            return Ok(());
+        }
+        tracing::warn!(
+            schema,
+            component = component.component,
+            "the tables were upgraded; older versions of Esker can no longer use them"
+        );
+        if let Some(report) = component.upgrade_report {
+            self.log_report(report).await?;
         }
         Ok(())
     }
 
-    async fn run_component_script(&self, schema: &Schema, script: &str) -> Result<(), Error> {
+    async fn run_component_script(&self, component: &Schema, script: &str) -> Result<(), Error> {
         let result = self.client.batch_execute(&self.connections.sql(script)).await;
         result.map_err(|cause| Error::Migration {
             schema: self.connections.schema().to_owned(),
-            component: schema.component,
-            version: schema.version(),
+            component: component.component,
+            version: component.version(),
             cause: cause.into(),
         })
     }
 
-    /// Runs a query whose parameter is the schema's name.
-    async fn query_bool(&self, query: &str) -> Result<bool, Error> {
+    /// Runs a query that returns one boolean. Its parameter is the schema's name.
+    async fn ask_about_schema(&self, query: &str) -> Result<bool, Error> {
         let name = self.connections.schema();
         let row = self.client.query_typed_one(query, &[(&name, Type::TEXT)]).await?;
         Ok(row.get(0))

@@ -90,7 +90,7 @@ fn roots(mode: TlsMode, info: &Conninfo, provider: &Arc<CryptoProvider>) -> Resu
 
     let (file, roots) = match file.filter(|file| file != Path::new("system")) {
         Some(file) => {
-            let roots = Roots::of(read_all(&file, "certificate")?, revoked, provider);
+            let roots = Roots::of_file(read_all(&file, "certificate")?, revoked, provider);
             (file, roots)
         }
         None => (

@@ -39,12 +39,13 @@ pub(super) struct Roots {
 type RevocationLists = Vec<CertificateRevocationListDer<'static>>;
 
 impl Roots {
-    /// The certificates of a file.
-    pub(super) fn of(
+    /// The certificates of the operator's file.
+    pub(super) fn of_file(
         certificates: Vec<CertificateDer<'static>>,
         revoked: RevocationLists,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Self, String> {
+        // The lenient check does not apply revocation lists, so it must accept nothing if there are any.
         let lenient = certificates
             .iter()
             .filter(|_| revoked.is_empty())
