@@ -212,7 +212,8 @@ impl Database {
         shared.check_damage()?;
         space::check_writable(shared)?;
 
-        if !shared.is_failing.load(Relaxed) {
+        let has_last_write_failed = shared.is_failing.load(Relaxed);
+        if !has_last_write_failed {
             return Ok(());
         }
         // Rewriting the file's header changes no data, but needs a real commit.

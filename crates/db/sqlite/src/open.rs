@@ -1,11 +1,11 @@
 //! Opens the file: the checks before it, its settings and its migration.
 //!
 //! SQLite notices neither a missing log nor a log from another moment, so an open examines the mark and the stamp
-//! (`pairing.rs`). It also looks for [`RestoreEvidence`], after which the store's counters jump (`history.rs`).
+//! (`pairing.rs`). It also looks for [`RestoreEvidence`]: a sign that the file has lost commits. The store's counters
+//! then jump (`history.rs`). The *note* is a small file beside the store, which records how far they have come.
 //!
-//! [`open`] first checks what it can without a connection, and records the [`LogState`], which the first connection
-//! would change. For a writable handle, [`try_prepare`] has the further steps. A read-only handle only warns of lost
-//! commits, and leaves the evidence for the next writer.
+//! [`open`] first checks what it can without a connection. For a writable handle, [`Opener::try_prepare`] has the further
+//! steps. A read-only handle only warns of lost commits, and leaves the evidence for the next writer.
 
 mod file_name;
 
@@ -62,17 +62,25 @@ pub(crate) fn open(
     let log = LogState::of(&path);
     pairing::check_log(&path, log)?;
 
-    let mut location = FileLocation {
-        path,
-        immutable: false,
-        lacks_log: false,
+    let mut opener = Opener {
+        location: FileLocation {
+            path,
+            immutable: false,
+            lacks_log: false,
+        },
+        options,
+        schemas,
+        counters,
+        log,
+        evidence: None,
     };
-    let opened = if options.read_only {
-        open_read_only(&mut location, options, schemas, counters, log)
+    let writer = if options.read_only {
+        opener.open_read_only()
     } else {
-        create_or_open(&location, options, schemas, counters, log)
+        opener.create_or_open()
     };
-    let writer = opened.map_err(|error| path_check::explain(&location.path, options.read_only, error))?;
+    let location = opener.location;
+    let writer = writer.map_err(|error| path_check::explain(&location.path, options.read_only, error))?;
 
     let files = if location.immutable {
         Files::default()
@@ -86,130 +94,190 @@ pub(crate) fn open(
     })
 }
 
-/// Creates the file if it is missing, and opens it for writing. A failure leaves no empty store behind.
-fn create_or_open(
-    location: &FileLocation,
-    options: &Options,
-    schemas: &[Schema],
-    counters: &Arc<Counters>,
+/// One open of a file.
+struct Opener<'o> {
+    location: FileLocation,
+    options: &'o Options,
+    schemas: &'o [Schema],
+    counters: &'o Arc<Counters>,
+    /// The state before the first connection, which changes it. A log is *abandoned* if no process has the store open,
+    /// as after a crash or in a copy.
     log: LogState,
-) -> Result<WriterConnection, Error> {
-    // The new file gets private permissions, which SQLite also gives to the log. If it cannot be created, SQLite fails
-    // too, and `path_check::explain` finds the reason.
-    let is_new = system::create_private(&location.path).is_ok();
-    // The note of a store's progress is a separate file, which outlives a lost store.
-    if is_new && history::note_path(&location.path).exists() {
-        tracing::warn!(path = %location.path.display(), "there was a store here before; if it is lost, restore a backup");
-    }
-
-    let opened = open_writable(location, options, schemas, counters, log);
-    if opened.is_err() && is_new && fs::metadata(&location.path).is_ok_and(|file| file.len() == 0) {
-        let _ = fs::remove_file(&location.path);
-    }
-    opened
+    /// It outlives a retry, because a failed attempt may already have removed its traces from the file.
+    evidence: Option<RestoreEvidence>,
 }
 
-/// Opens the writer's connection, and checks and migrates the file.
-fn open_writable(
-    location: &FileLocation,
-    options: &Options,
-    schemas: &[Schema],
-    counters: &Arc<Counters>,
-    log: LogState,
-) -> Result<WriterConnection, Error> {
-    // Every store also has the tables for wakes between processes and for the detection of restores.
-    let schemas = [&[wakes::SCHEMA, history::SCHEMA], schemas].concat();
-    let create = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
-    let mut conn = connect(location, create, options)?;
-    let busy_timeout = BusyTimeout::new(options.busy_timeout);
-    conn.busy_handler(Some(busy_timeout.handler()))?;
+impl Opener<'_> {
+    /// Creates the file if it is missing, and opens it for writing. A failure leaves no empty store behind.
+    fn create_or_open(&mut self) -> Result<WriterConnection, Error> {
+        let path = &self.location.path;
+        // The new file gets private permissions, which SQLite also gives to the log. If it cannot be created, SQLite
+        // fails too, and `path_check::explain` finds the reason.
+        let is_new = system::create_private(path).is_ok();
+        if is_new && history::note_path(path).exists() {
+            tracing::warn!(path = %path.display(), "there was a store here before; if it is lost, restore a backup");
+        }
 
-    let began = Instant::now();
-    // `evidence` outlives a retry, because a failed attempt may already have removed its traces from the file.
-    let mut evidence = None;
-    loop {
-        match try_prepare(&mut conn, &location.path, options, &schemas, log, &mut evidence) {
-            // SQLite does not wait where that could cause a deadlock, for example when two processes change the journal
-            // mode.
-            Err(Error::Busy) if began.elapsed() < options.busy_timeout => sleep(LOCK_POLL),
-            Err(error) => {
-                keep_log_after_failure(&conn, &location.path, log);
-                return Err(error);
+        let opened = self.open_writable();
+        let path = &self.location.path;
+        if opened.is_err() && is_new && fs::metadata(path).is_ok_and(|file| file.len() == 0) {
+            let _ = fs::remove_file(path);
+        }
+        opened
+    }
+
+    /// Opens the writer's connection, and checks and migrates the file.
+    fn open_writable(&mut self) -> Result<WriterConnection, Error> {
+        let options = self.options;
+        // Every store also has the tables for wakes between processes and for the detection of restores.
+        let all_schemas = [&[wakes::SCHEMA, history::SCHEMA], self.schemas].concat();
+        let create = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
+        let mut conn = connect(&self.location, create, options)?;
+        let busy_timeout = BusyTimeout::new(options.busy_timeout);
+        conn.busy_handler(Some(busy_timeout.handler()))?;
+
+        let began = Instant::now();
+        loop {
+            match self.try_prepare(&mut conn, &all_schemas) {
+                // SQLite does not wait where that could cause a deadlock, for example when two processes change the
+                // journal mode.
+                Err(Error::Busy) if began.elapsed() < options.busy_timeout => sleep(LOCK_POLL),
+                Err(error) => {
+                    self.keep_log_after_failure(&conn);
+                    return Err(error);
+                }
+                Ok(()) => break,
             }
-            Ok(()) => break,
+        }
+
+        // The migration ran with the options' `synchronous` level. From here on, the flusher makes commits durable.
+        conn.pragma_update(None, "synchronous", "normal")?;
+        WriterConnection::new(conn, busy_timeout, self.counters)
+    }
+
+    /// One attempt to make the file ready for the writer (DB-23).
+    fn try_prepare(&mut self, conn: &mut Connection, all_schemas: &[Schema]) -> Result<(), Error> {
+        let path = &self.location.path;
+        // This comes first: a foreign file must not be changed.
+        refuse_foreign_file(conn, path, self.options)?;
+        if conn.is_readonly(MAIN_DB)? {
+            return Err(Error::NotWritable(path.clone()));
+        }
+
+        // The later steps remove the evidence from the file.
+        self.evidence = self.find_evidence(conn)?.or(self.evidence);
+
+        // If the process that abandoned the log failed to flush it, the system's cache has frames that the disk lacks.
+        // No commit may follow those frames, so a checkpoint copies them first. On a system that does not list file
+        // locks, a log that seems in use may be abandoned too.
+        if self.log == LogState::Abandoned || self.log == LogState::InUse && !lock_holders::ARE_KNOWN {
+            checkpoint::try_copy(conn, path)?;
+        }
+
+        configure(conn, path, self.options)?;
+        schema::migrate(conn, path, self.options.adopt, all_schemas)?;
+        history::jump_if_restored(conn, path, self.evidence)?;
+        self.stamp_if_needed(conn)
+    }
+
+    /// A missing log is an error, unless the options accept it.
+    fn find_evidence(&self, conn: &Connection) -> Result<Option<RestoreEvidence>, Error> {
+        let path = &self.location.path;
+        Ok(if pairing::lacks_log(conn, path, self.log)? {
+            if !self.options.accept_missing_log {
+                return Err(Error::MissingLog(path.clone()));
+            }
+            warn_of_missing_log(path);
+            Some(RestoreEvidence::MissingLog)
+        } else if self.has_damaged_log(conn) {
+            Some(RestoreEvidence::DamagedLog)
+        } else if history::has_table(conn)? && !has_wal_mode(conn)? {
+            // The file has Esker's tables but is not in WAL mode, like a copy from `VACUUM INTO` or `.dump`.
+            Some(RestoreEvidence::Copy)
+        } else if mark::is_of_backup(size(path)) && matches!(epoch::read(conn), Ok(None)) {
+            // A backup has a mark of its own length. It chooses its epoch at its first write, so this one is unchanged.
+            Some(RestoreEvidence::Backup)
+        } else {
+            None
+        })
+    }
+
+    fn has_damaged_log(&self, conn: &Connection) -> bool {
+        self.log == LogState::Abandoned && damaged_log::has_lost_commits(conn, &self.location.path)
+    }
+
+    /// Gives a new stamp to a file that was restored, or whose abandoned log does not end with a stamp. The checkpoint
+    /// after it also removes any mark, unless a reader keeps it from completing.
+    fn stamp_if_needed(&self, conn: &Connection) -> Result<(), Error> {
+        let path = &self.location.path;
+        let lacks_stamp = self.log == LogState::Abandoned && pairing::is_stamp_due(conn, path);
+        if !lacks_stamp && self.evidence.is_none() && !mark::is_of_backup(size(path)) {
+            return Ok(());
+        }
+
+        // Errors other than a failed flush are ignored, because the store must also open on a full disk.
+        if let Err(error @ Error::Flush { .. }) = stamp::commit(conn, path) {
+            return Err(error);
+        }
+        checkpoint::try_copy(conn, path)
+    }
+
+    /// Keeps the log for the next writer after a failed open. When the last connection closes, SQLite would checkpoint
+    /// and remove the log, even if it does not end with a stamp.
+    ///
+    /// If the file's real log is missing, the present one is only the empty log that this open has created, and is not
+    /// kept.
+    fn keep_log_after_failure(&self, conn: &Connection) {
+        let path = &self.location.path;
+        if matches!(pairing::lacks_log(conn, path, self.log), Ok(false)) {
+            pairing::spare_unstamped_log(conn, path);
         }
     }
 
-    // The migration ran with the options' `synchronous` level. From here on, the flusher makes commits
-    // durable.
-    conn.pragma_update(None, "synchronous", "normal")?;
-    WriterConnection::new(conn, busy_timeout, counters)
-}
+    /// Opens a file for reading only (DB-07).
+    fn open_read_only(&mut self) -> Result<WriterConnection, Error> {
+        let log_bytes = size(&log_path(&self.location.path));
 
-/// Keeps the log for the next writer after a failed open. When the last connection closes, SQLite would checkpoint and
-/// remove the log, even if it does not end with a stamp.
-///
-/// If the file's real log is missing, the present one is only the empty log that this open has created, and is not
-/// kept.
-fn keep_log_after_failure(conn: &Connection, path: &Path, log: LogState) {
-    if matches!(pairing::lacks_log(conn, path, log), Ok(false)) {
-        pairing::spare_unstamped_log(conn, path);
+        let conn = match self.connect_read_only() {
+            // SQLite cannot create the log or its index here. Without a log, it needs neither for an immutable file.
+            Err(Error::Sqlite(cause)) if path_check::is_refusal(&cause) && log_bytes == 0 => {
+                self.location.immutable = true;
+                self.connect_read_only()?
+            }
+            opened => opened?,
+        };
+        WriterConnection::new(conn, BusyTimeout::new(self.options.busy_timeout), self.counters)
     }
-}
 
-/// Opens a file for reading only (DB-07).
-fn open_read_only(
-    location: &mut FileLocation,
-    options: &Options,
-    schemas: &[Schema],
-    counters: &Arc<Counters>,
-    log: LogState,
-) -> Result<WriterConnection, Error> {
-    let log_bytes = size(&log_path(&location.path));
+    /// Connects, and sets `location.lacks_log`. Warns if the file has lost commits, and fails if its tables are out of
+    /// date.
+    fn connect_read_only(&mut self) -> Result<Connection, Error> {
+        // The connection is opened for writing, because only such a connection removes the log and its index when it is
+        // the last one to close.
+        let conn = connect(&self.location, OpenFlags::SQLITE_OPEN_READ_WRITE, self.options)?;
+        conn.busy_timeout(self.options.busy_timeout)?;
+        let path = &self.location.path;
+        refuse_foreign_file(&conn, path, self.options)?;
 
-    let conn = match connect_read_only(location, options, schemas, log) {
-        // SQLite cannot create the log or its index here. Without a log, it needs neither.
-        Err(Error::Sqlite(cause)) if path_check::is_refusal(&cause) && log_bytes == 0 => {
-            location.immutable = true;
-            connect_read_only(location, options, schemas, log)?
+        self.location.lacks_log = pairing::lacks_log(&conn, path, self.log)?;
+        if self.location.lacks_log {
+            warn_of_missing_log(path);
+        } else if self.has_damaged_log(&conn) {
+            // The log must stay, so that the next writer detects the damage too.
+            checkpoint::keep_log(&conn);
+            RestoreEvidence::DamagedLog.warn(path);
+        } else if history::is_behind_note(&conn, path) {
+            RestoreEvidence::BehindNote.warn(path);
         }
-        opened => opened?,
-    };
-    WriterConnection::new(conn, BusyTimeout::new(options.busy_timeout), counters)
-}
 
-/// Connects, and sets `location.lacks_log`. Warns if the file has lost commits, and fails if its tables are out of date.
-fn connect_read_only(
-    location: &mut FileLocation,
-    options: &Options,
-    schemas: &[Schema],
-    log: LogState,
-) -> Result<Connection, Error> {
-    // The connection is opened for writing, because only such a connection removes the log and its index when it is the
-    // last one to close.
-    let conn = connect(location, OpenFlags::SQLITE_OPEN_READ_WRITE, options)?;
-    conn.busy_timeout(options.busy_timeout)?;
-    check_owner(&conn, &location.path, options)?;
-
-    let path = &location.path;
-    location.lacks_log = pairing::lacks_log(&conn, path, log)?;
-    if location.lacks_log {
-        warn_of_missing_log(path);
-    } else if log == LogState::Abandoned && damaged_log::has_lost_commits(&conn, path) {
-        // The log must stay, so that the next writer detects the damage too.
-        checkpoint::keep_log(&conn);
-        RestoreEvidence::DamagedLog.warn(path);
-    } else if history::is_behind_note(&conn, path) {
-        RestoreEvidence::BehindNote.warn(path);
+        schema::check(&conn, self.schemas).inspect_err(|_| self.keep_log_after_failure(&conn))?;
+        Ok(conn)
     }
-
-    schema::check(&conn, schemas).inspect_err(|_| keep_log_after_failure(&conn, path, log))?;
-    Ok(conn)
 }
 
 /// Refuses a file that is not a database, and another program's file unless the options adopt it.
-fn check_owner(conn: &Connection, path: &Path, options: &Options) -> Result<(), Error> {
-    schema::is_ours(conn, path, options.adopt)
+fn refuse_foreign_file(conn: &Connection, path: &Path, options: &Options) -> Result<(), Error> {
+    schema::identify(conn, path, options.adopt)
         .map(drop)
         .map_err(|error| match &error {
             Error::Sqlite(cause) if cause.sqlite_error_code() == Some(ErrorCode::NotADatabase) => {
@@ -224,65 +292,6 @@ fn warn_of_missing_log(path: &Path) {
         path = %path.display(),
         "the newest writes are missing: the store was copied without its write-ahead log, or the log was removed"
     );
-}
-
-/// One attempt to make the file ready for the writer. It sets `evidence` if the file may have lost commits, and the
-/// counters then jump (DB-23).
-fn try_prepare(
-    conn: &mut Connection,
-    path: &Path,
-    options: &Options,
-    schemas: &[Schema],
-    log: LogState,
-    evidence: &mut Option<RestoreEvidence>,
-) -> Result<(), Error> {
-    // This comes first: a foreign file must not be changed.
-    check_owner(conn, path, options)?;
-    if conn.is_readonly(MAIN_DB)? {
-        return Err(Error::NotWritable(path.to_owned()));
-    }
-
-    // The later steps remove the evidence from the file.
-    *evidence = find_evidence(conn, path, options, log)?.or(*evidence);
-
-    // If the process that abandoned the log failed to flush it, the system's cache has frames that the disk lacks. No
-    // commit may follow those frames, so a checkpoint copies them first. On a system that does not list file locks, a
-    // log that seems in use may be abandoned too.
-    if log == LogState::Abandoned || log == LogState::InUse && !lock_holders::ARE_KNOWN {
-        checkpoint::try_copy(conn, path)?;
-    }
-
-    configure(conn, path, options)?;
-    schema::migrate(conn, path, options.adopt, schemas)?;
-    history::jump_if_restored(conn, path, *evidence)?;
-    stamp_if_needed(conn, path, log, *evidence)
-}
-
-/// Looks for a sign that the file may have lost commits, as a restored copy has. A missing log is an error, unless the
-/// options accept it.
-fn find_evidence(
-    conn: &Connection,
-    path: &Path,
-    options: &Options,
-    log: LogState,
-) -> Result<Option<RestoreEvidence>, Error> {
-    Ok(if pairing::lacks_log(conn, path, log)? {
-        if !options.accept_missing_log {
-            return Err(Error::MissingLog(path.to_owned()));
-        }
-        warn_of_missing_log(path);
-        Some(RestoreEvidence::MissingLog)
-    } else if log == LogState::Abandoned && damaged_log::has_lost_commits(conn, path) {
-        Some(RestoreEvidence::DamagedLog)
-    } else if history::has_table(conn)? && !has_wal_mode(conn)? {
-        // The file has Esker's tables but is not in WAL mode, like a copy from `VACUUM INTO` or `.dump`.
-        Some(RestoreEvidence::Copy)
-    } else if mark::is_of_backup(size(path)) && matches!(epoch::read(conn), Ok(None)) {
-        // The epoch is a random number that a backup chooses at its first write, so this backup is still unchanged.
-        Some(RestoreEvidence::Backup)
-    } else {
-        None
-    })
 }
 
 fn has_wal_mode(conn: &Connection) -> rusqlite::Result<bool> {
@@ -321,26 +330,6 @@ fn configure(conn: &Connection, path: &Path, options: &Options) -> Result<(), Er
         conn.query_row(&format!("PRAGMA max_page_count = {pages}"), [], |_| Ok(()))?;
     }
     Ok(())
-}
-
-/// Gives a new stamp to a file that was restored, or whose abandoned log does not end with a stamp. The checkpoint
-/// after it also removes any mark, unless a reader keeps it from completing.
-fn stamp_if_needed(
-    conn: &Connection,
-    path: &Path,
-    log: LogState,
-    evidence: Option<RestoreEvidence>,
-) -> Result<(), Error> {
-    let lacks_stamp = log == LogState::Abandoned && pairing::is_stamp_due(conn, path);
-    if !lacks_stamp && evidence.is_none() && !mark::is_of_backup(size(path)) {
-        return Ok(());
-    }
-
-    // Errors other than a failed flush are ignored, because the store must also open on a full disk.
-    if let Err(error @ Error::Flush { .. }) = stamp::commit(conn, path) {
-        return Err(error);
-    }
-    checkpoint::try_copy(conn, path)
 }
 
 #[cfg(test)]

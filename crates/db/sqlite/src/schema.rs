@@ -1,6 +1,7 @@
 //! Creates and upgrades the tables of a file.
 //!
-//! Each component has its own [`Schema`], and its version in `esker_schema`.
+//! Each component has its own [`Schema`], and its version in `esker_schema`. [`migrate`] compares those versions with
+//! this build's, runs the scripts of each [`OutdatedComponent`], and commits. A read-only handle uses [`check`] instead.
 //!
 //! # Invariants
 //!
@@ -89,7 +90,7 @@ struct OutdatedComponent<'s> {
 }
 
 struct Script {
-    /// The version that an error in this script names.
+    /// The version from which this script upgrades, for its error message.
     from: i64,
     sql: String,
 }
@@ -135,9 +136,16 @@ impl OutdatedComponent<'_> {
     }
 }
 
-/// Returns `true` if the file is an Esker store, and `false` if it may become one, because it is empty or `adopt` is
-/// set. Fails for any other file.
-pub(crate) fn is_ours(conn: &Connection, path: &Path, adopt: bool) -> Result<bool, Error> {
+/// A file that Esker may use.
+#[derive(PartialEq, Eq)]
+pub(crate) enum FileKind {
+    Store,
+    /// It is empty, or is to be adopted.
+    NewStore,
+}
+
+/// Fails for another program's file, unless `adopt` is set.
+pub(crate) fn identify(conn: &Connection, path: &Path, adopt: bool) -> Result<FileKind, Error> {
     // The tables are read before the application id. If another process creates the store between the two queries, the
     // second one finds Esker's id, so the file is not mistaken for a foreign one.
     let (is_empty, has_versions): (bool, bool) = conn.query_row(
@@ -147,10 +155,10 @@ pub(crate) fn is_ours(conn: &Connection, path: &Path, adopt: bool) -> Result<boo
     )?;
     let found: i32 = conn.query_row("PRAGMA application_id", [], |row| row.get(0))?;
     if has_versions || found == APPLICATION_ID {
-        return Ok(true);
+        return Ok(FileKind::Store);
     }
     if adopt || (is_empty && found == 0) {
-        return Ok(false);
+        return Ok(FileKind::NewStore);
     }
     Err(Error::ForeignFile {
         path: path.to_owned(),
@@ -178,13 +186,13 @@ pub(crate) fn migrate(
     adopt: bool,
     schemas: &[Schema],
 ) -> Result<(), Error> {
-    if is_ours(conn, path, adopt)? && outdated(conn, schemas)?.is_empty() {
+    if identify(conn, path, adopt)? == FileKind::Store && outdated(conn, schemas)?.is_empty() {
         return Ok(());
     }
 
     let tx = conn.transaction_with_behavior(TransactionBehavior::Immediate)?;
     // Checked again: another process may have done it before this one got the lock.
-    let is_new = !is_ours(&tx, path, adopt)?;
+    let is_new = identify(&tx, path, adopt)? == FileKind::NewStore;
     if is_new {
         // An adopted file keeps the id of its program.
         if !adopt {
@@ -220,6 +228,7 @@ pub(crate) fn migrate(
     if !epoch::is_retired(&tx)? {
         epoch::choose(&tx)?;
     }
+    // This may be the first commit to a log, which must have a stamp (`pairing.rs`).
     stamp::add(&tx, path)?;
     tx.commit().map_err(Error::of_commit)?;
 
@@ -347,8 +356,8 @@ fn upgrade(tx: &Transaction<'_>, outdated: OutdatedComponent<'_>) -> Result<(), 
 /// Returns `true` if the file has one of the component's tables, or all the tables that the first upgrade renames.
 /// One of those old names alone proves nothing, because an application may use it too.
 fn has_tables(tx: &Transaction<'_>, schema: &Schema) -> rusqlite::Result<bool> {
-    let mut exists = tx.prepare("SELECT count(*) FROM sqlite_schema WHERE type = 'table' AND name = ?1")?;
-    let mut exists = |name: &str| exists.query_row([name], |row| row.get::<_, bool>(0));
+    let mut count = tx.prepare("SELECT count(*) FROM sqlite_schema WHERE type = 'table' AND name = ?1")?;
+    let mut exists = |name: &str| count.query_row([name], |row| row.get::<_, bool>(0));
 
     // Look for the tables that the creation script names.
     for statement in schema.tables.split("CREATE TABLE ").skip(1) {

@@ -1,7 +1,10 @@
 //! Checkpoints, which keep the write-ahead log small and the database file complete.
 //!
-//! To *copy* the log is to run a passive checkpoint. The log is restarted at a size limit, and copied when the store is
-//! idle.
+//! To *copy* the log is to run a passive checkpoint. The writer thread calls [`Checkpoints`] for three purposes:
+//!
+//! - After each commit, `restart_if_full` restarts a log that has reached its size limit.
+//! - When the store is idle, `run_due` copies the log, so that the database file is complete by itself.
+//! - `run_due` also restarts a log that other programs have filled (`other_writers.rs`).
 //!
 //! The writer checkpoints between two commits. A separate checkpointer cannot keep up with busy readers, and a
 //! checkpoint that never blocks cannot restart the log while a reader uses it. The writer first copies the whole log to
@@ -62,9 +65,8 @@ pub(crate) struct Checkpoints {
     busy_timeout: Duration,
     /// The failure of the last attempt to restart the log.
     failed_restart: Option<FailedRestart>,
-    /// The size of the log, in pages, at which the next warning is due. It is twice the limit at first, and twice the
-    /// log's size after each warning.
-    warn_at_pages: u64,
+    /// The size of the log, in pages, at the last warning of its growth. A restart clears it.
+    warned_at_pages: Option<u64>,
     idle_copy: IdleCopy,
     /// The thread that copies a bulk load's log when it has nearly reached its limit.
     copier: Option<Copier>,
@@ -113,7 +115,7 @@ impl Checkpoints {
             configured_limit: limit,
             busy_timeout: options.busy_timeout,
             failed_restart: None,
-            warn_at_pages: 2 * limit,
+            warned_at_pages: None,
             idle_copy: IdleCopy {
                 idle_time: options.idle_checkpoint,
                 due_at: None,
@@ -162,7 +164,7 @@ impl Checkpoints {
         self.copier.is_some()
     }
 
-    /// Waits for the copier's thread, if there is one.
+    /// Dropping a copier waits for its thread.
     fn join_copier(&mut self) {
         self.copier = None;
     }
@@ -173,7 +175,8 @@ impl Checkpoints {
         self.join_copier();
         let is_stamped = stamp_before_checkpoint(db, shared);
         // A complete checkpoint removes the mark. If the mark is still there, or the stamp has failed, try again later.
-        if shared.copy_log(&db.conn) && is_stamped && !mark::is_in(size(&shared.location.path)) {
+        let has_copied_all = shared.copy_log(&db.conn);
+        if has_copied_all && is_stamped && !mark::is_in(size(&shared.location.path)) {
             // The next commit restarts the log.
             shared.counters.wal_pages.set(0);
             self.idle_copy.due_at = None;
@@ -239,11 +242,16 @@ impl Checkpoints {
         }
 
         if let Some(failed_restart) = &self.failed_restart
-            && pages >= self.warn_at_pages.max(2 * limit)
+            && pages >= self.next_warning_pages().max(2 * limit)
         {
-            self.warn_at_pages = 2 * pages;
+            self.warned_at_pages = Some(pages);
             warn_of_growth(&failed_restart.reason, pages, shared);
         }
+    }
+
+    /// A log that cannot be restarted causes a warning at twice its limit, and again whenever it has doubled.
+    fn next_warning_pages(&self) -> u64 {
+        2 * self.warned_at_pages.unwrap_or(self.configured_limit)
     }
 
     fn is_waiting_to_retry(&self) -> bool {
@@ -276,11 +284,9 @@ impl Checkpoints {
     fn note_restart(&mut self, shared: &Shared) {
         shared.counters.checkpoints.increment();
         shared.counters.wal_pages.set(0);
-        // A raised threshold means that a warning was logged, so report that the problem is over.
-        if self.warn_at_pages > 2 * self.configured_limit {
+        if self.warned_at_pages.take().is_some() {
             tracing::info!("the write-ahead log was reset");
         }
-        self.warn_at_pages = 2 * self.configured_limit;
         self.failed_restart = None;
     }
 

@@ -126,8 +126,8 @@ impl Checkpoints {
             Err(error) => {
                 shared.counters.checkpoints_held_up.increment();
                 // Warn only if this attempt has made no progress, and again only when the log has doubled.
-                if self.other_writers.copied == copied_before && pages >= self.warn_at_pages {
-                    self.warn_at_pages = 2 * pages;
+                if self.other_writers.copied == copied_before && pages >= self.next_warning_pages() {
+                    self.warned_at_pages = Some(pages);
                     warn_of_growth(&error, pages, shared);
                 }
             }
