@@ -141,16 +141,18 @@ pub(crate) async fn run(context: Context, args: RoomArgs) -> anyhow::Result<Exit
         Command::Held => replies::list(settings).await,
         Command::Release(selection) => replies::release(settings, selection).await,
         Command::Discard(selection) => replies::discard(settings, selection).await,
-        // Unreachable: `move-in` has returned at the top of this function.
-        Command::MoveIn(_) => Ok(()),
+        Command::MoveIn(_) => unreachable!("`move-in` has returned above"),
     };
 
     let access = match args.command {
+        // `list --orphaned` is missing here because it writes: before it counts, it gives the stored events their
+        // audiences, in case no relay has done that yet.
         Command::List { orphaned: false, .. }
         | Command::Members { .. }
         | Command::Codes { .. }
         | Command::Held => Access::Inspect,
-        // `adopt --admin` makes a room even in a store that has no events yet, so it needs the real store.
+        // For a job database, the other commands get an empty relay in memory. `adopt --admin` makes a room even where
+        // there are no events yet, so it needs the real store.
         Command::Adopt(Adopt { admin: Some(_), .. }) if context.config.rooms.enabled => {
             return Box::pin(administration::run(&context, Access::Change, work)).await;
         }
@@ -194,9 +196,9 @@ async fn delete(settings: &Settings, id: &str, is_confirmed: bool) -> anyhow::Re
     let relay = &settings.relay;
     let count = relay.events_of_room(id).await?;
     let rooms = relay.rooms().await?;
-    let exists = rooms.iter().any(|room| room.id == id);
+    let is_live = rooms.iter().any(|room| room.id == id);
 
-    if exists && !is_confirmed {
+    if is_live && !is_confirmed {
         bail!(Usage(format!(
             "this would delete the room and its {} for ever; to confirm, add --yes",
             events(count)
@@ -207,7 +209,7 @@ async fn delete(settings: &Settings, id: &str, is_confirmed: bool) -> anyhow::Re
     if settings.json {
         return Ok(output::line(json!({ "deleted": id }))?);
     }
-    if exists {
+    if is_live {
         output::line(format_args!(
             "deleted the room; its {} are hidden, and the relay removes them",
             events(count)
