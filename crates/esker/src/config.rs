@@ -282,7 +282,7 @@ impl Config {
 
     /// The folder in which the relay probably runs: the service's, or else that of the configuration file. Returns
     /// `None` if `origin` is a flag or a variable, which the relay need not share with this command.
-    pub(crate) fn home_of(&self, origin: &Origin) -> Option<&Path> {
+    pub(crate) fn relay_folder_for(&self, origin: &Origin) -> Option<&Path> {
         let home = self.service_folder.as_deref().or_else(|| self.file()?.parent());
         home.filter(|_| matches!(origin, Origin::Default | Origin::File(..)))
     }

@@ -69,41 +69,54 @@ pub(crate) struct RestoreReport {
     pub(crate) events: Option<u64>,
     /// `None` in a dry run, or if there was no previous store.
     pub(crate) previous_path: Option<PathBuf>,
-    /// The previous store's decisions that were repeated in the restored one.
-    pub(crate) carried: Option<Carried>,
-    pub(crate) carry_over_error: Option<BackupError>,
-    /// True if the backup is a job database, and the previous store shows no sign of decisions that the restore could
-    /// undo.
-    pub(crate) has_only_jobs: bool,
+    pub(crate) carry_over: CarryOver,
     pub(crate) problems: Vec<String>,
     /// The limits on readers and writers that the backup records, and that the restored relay may lack (RELAY-164).
     pub(crate) missing_access: Vec<AccessRule>,
 }
 
-impl RestoreReport {
-    /// Repeats the decisions of the previous store in the restored one, and records the result.
-    pub(crate) async fn carry_over(
-        &mut self,
-        previous: Result<SourceStore>,
-        restored: &Relay,
-        mode: RestoreMode,
-    ) {
-        let carrying = async {
-            let previous = previous?;
-            let carried = Box::pin(carry_over(&previous.relay, restored, mode.takes_grants)).await;
-            previous.relay.close().await;
-            Ok(carried?)
+/// What has become of the decisions that were recorded since the backup.
+#[derive(Default)]
+pub(crate) enum CarryOver {
+    /// Any such decisions are undone, because there is no previous store to read them from, or the backup is a job
+    /// database.
+    #[default]
+    NotAttempted,
+    /// The backup is a job database, and there is no sign of decisions that the restore could undo.
+    Needless,
+    Done(Box<Carried>),
+    /// The previous store could not be used.
+    Failed(BackupError),
+}
+
+impl CarryOver {
+    /// Repeats the decisions of the previous store in the restored one.
+    pub(crate) async fn run(previous: Result<SourceStore>, restored: &Relay, mode: RestoreMode) -> Self {
+        let previous = match previous {
+            Ok(previous) => previous,
+            Err(error) => return Self::Failed(error),
         };
-        match carrying.await {
-            Ok(carried) => self.carried = Some(carried),
-            Err(error) => self.carry_over_error = Some(error),
+        let carried = Box::pin(carry_over(&previous.relay, restored, mode.takes_grants)).await;
+        previous.relay.close().await;
+        match carried {
+            Ok(carried) => Self::Done(Box::new(carried)),
+            Err(error) => Self::Failed(error.into()),
         }
     }
 
+    pub(crate) fn carried(&self) -> Option<&Carried> {
+        match self {
+            Self::Done(carried) => Some(carried),
+            _ => None,
+        }
+    }
+}
+
+impl RestoreReport {
     /// Makes the restored store ready for clients: it notes the access rules of the backup that the
     /// relay may lack, and publishes the lists of its rooms again. A failure is only reported,
     /// because the store is still worth having.
-    pub(crate) async fn finish(&mut self, restored: &Relay) {
+    pub(crate) async fn finish_restore(&mut self, restored: &Relay) {
         match finish_restore(restored).await {
             Ok(missing) => self.missing_access = missing,
             Err(error) => self.problems.push(format!(
@@ -169,6 +182,7 @@ impl Restorer {
         rotated?;
 
         let mut report = RestoreReport::default();
+        // Outdated tables count too.
         let previous_had_events = matches!(
             open_read_only(&self.file, &self.database_options, &[EVENTS]),
             Ok(_) | Err(Error::OldTables { .. })
@@ -176,10 +190,8 @@ impl Restorer {
         if previous_had_events {
             let problem = "the backup is a job database, but the previous store was a relay's";
             report.problems.push(problem.into());
-        } else {
-            // The restore undoes no decision if there is no previous store, or if no operator has changed its settings.
-            report.has_only_jobs =
-                !self.file.exists() || matches!(self.previous_has_settings().await, Ok(false));
+        } else if !self.file.exists() || matches!(self.previous_has_settings().await, Ok(false)) {
+            report.carry_over = CarryOver::Needless;
         }
         Ok(report)
     }
@@ -192,9 +204,9 @@ impl Restorer {
 
         if self.file.exists() {
             let previous = self.open_source(&self.file, &self.database_options).await;
-            report.carry_over(previous, restored, self.mode).await;
+            report.carry_over = CarryOver::run(previous, restored, self.mode).await;
         }
-        report.finish(restored).await;
+        report.finish_restore(restored).await;
 
         if let Some(folder) = &self.media_folder {
             let sources = [media_folder(backup)];
@@ -209,6 +221,7 @@ impl Restorer {
 
         events.check_writable().await?;
         report.events = Some(events.stats().await?.events);
+        // Every restore ends the operators' sessions and sign-in links.
         rotate_sessions(coordination).await?;
         Ok(report)
     }

@@ -81,6 +81,7 @@ struct BackupService {
     /// The store's id as it appears in the names, once it is read.
     id: OnceLock<String>,
     last_failure: Mutex<Option<String>>,
+    /// True if the newest backup lacks some of the uploaded files that it lists.
     newest_lacks_files: AtomicBool,
     /// The backup of another store that the health report names.
     foreign: Mutex<Option<ForeignBackup>>,
@@ -100,6 +101,21 @@ struct BackupFile {
     modified_at: SystemTime,
 }
 
+impl BackupFile {
+    fn is_damaged(&self) -> bool {
+        self.suffix == DAMAGED_SUFFIX
+    }
+
+    fn is_finished(&self) -> bool {
+        self.suffix == INTACT_SUFFIX || self.is_damaged()
+    }
+
+    /// Also true for the files and the folder of uploads that belong to an unverified backup.
+    fn is_unverified(&self) -> bool {
+        self.suffix.starts_with(UNVERIFIED_SUFFIX)
+    }
+}
+
 fn remove_if_present(path: &Path) -> io::Result<()> {
     match path.symlink_metadata() {
         Ok(found) if found.is_dir() => fs::remove_dir_all(path),
@@ -114,7 +130,8 @@ fn has_free_space(free: u64, size: u64) -> bool {
 }
 
 impl BackupSchedule {
-    /// Gives a relay the service that makes the backups, and its line of the health report.
+    /// Gives a relay the service that makes the backups, their line of the health report, and the service that clears
+    /// that line's alarms once the store is repaired (`repairs.rs`).
     pub(crate) fn add_to(self, builder: Builder, database: Database) -> Builder {
         let name = database.path().file_name().unwrap_or_default().to_string_lossy();
         let backups = Arc::new(BackupService {
@@ -128,8 +145,8 @@ impl BackupSchedule {
         });
 
         let builder = builder.service(repairs::service(Arc::clone(&backups)));
-        // Of the relays that share a store, only the leader makes backups.
         let reported = Arc::clone(&backups);
+        // Of the relays that share a store, only the leader makes backups.
         let service = Service::on_leader("backups", move |node| {
             Arc::clone(&backups).run(node, database.clone())
         });
@@ -138,27 +155,29 @@ impl BackupSchedule {
 }
 
 impl BackupService {
+    /// Returns `None` for a file that is not named like a backup.
+    fn parse_name(&self, file: &fs::DirEntry) -> Option<BackupFile> {
+        // After the prefix come a number of at least six digits, a date, an id of eight hex digits, and the suffix.
+        let name = file.file_name().into_string().ok()?;
+        let (number, rest) = name
+            .strip_prefix(&self.prefix)?
+            .split_once('-')
+            .filter(|(number, _)| number.len() >= 6)?;
+        let (id, suffix) = rest.get("YYYY-MM-DD-".len()..)?.split_at_checked(8)?;
+        Some(BackupFile {
+            number: number.parse().ok()?,
+            // Until this store's id is read, every file counts as its own.
+            is_own: self.id.get().is_none_or(|own| own == id),
+            store_id: id.to_owned(),
+            suffix: suffix.to_owned(),
+            path: file.path(),
+            modified_at: fs::metadata(file.path()).ok()?.modified().ok()?,
+        })
+    }
+
     /// Includes unfinished backups.
     fn backup_files(&self) -> io::Result<Vec<BackupFile>> {
-        // After the prefix come a number of at least six digits, a date, an id of eight hex digits, and the suffix.
-        // Until this store's id is read, every file counts as its own.
-        let parse = |file: fs::DirEntry| {
-            let name = file.file_name().into_string().ok()?;
-            let (number, rest) = name
-                .strip_prefix(&self.prefix)?
-                .split_once('-')
-                .filter(|(number, _)| number.len() >= 6)?;
-            let (id, suffix) = rest.get("2026-12-29-".len()..)?.split_at_checked(8)?;
-            Some(BackupFile {
-                number: number.parse().ok()?,
-                is_own: self.id.get().is_none_or(|own| own == id),
-                store_id: id.to_owned(),
-                suffix: suffix.to_owned(),
-                path: file.path(),
-                modified_at: fs::metadata(file.path()).ok()?.modified().ok()?,
-            })
-        };
-
+        let parse = |file: fs::DirEntry| self.parse_name(&file);
         match fs::read_dir(&self.schedule.folder) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             entries => entries?.filter_map(|file| file.map(parse).transpose()).collect(),
@@ -168,7 +187,7 @@ impl BackupService {
     /// Newest first, including foreign ones.
     fn finished_backups(&self) -> io::Result<Vec<BackupFile>> {
         let mut backups = self.backup_files()?;
-        backups.retain(|file| file.suffix == INTACT_SUFFIX || file.suffix == DAMAGED_SUFFIX);
+        backups.retain(BackupFile::is_finished);
         backups.sort_unstable_by_key(|backup| std::cmp::Reverse(backup.number));
         Ok(backups)
     }
@@ -180,8 +199,8 @@ impl BackupService {
         database: Database,
     ) -> Result<(), esker_relay::ServiceError> {
         loop {
-            let pause = self.back_up_if_due(&database).await;
-            let last_failure = pause.as_ref().err().map(|error| with_sources(error));
+            let round = self.back_up_if_due(&database).await;
+            let last_failure = round.as_ref().err().map(|error| with_sources(error));
             if let Some(error) = &last_failure {
                 tracing::error!(error, "no backup was made");
             }
@@ -191,12 +210,15 @@ impl BackupService {
             let foreign = ForeignBackup::choose(backups, &**node.store()).await;
             *self.foreign.lock() = foreign;
 
-            let retry = match &pause {
+            let pause = match round {
+                Ok(pause) => pause,
                 // These fail before anything is copied, so another attempt costs little.
-                Err(BackupError::Folder(..) | BackupError::LowDiskSpace { .. }) => POLL_INTERVAL,
-                _ => RETRY_INTERVAL,
+                Err(BackupError::Folder(..) | BackupError::LowDiskSpace { .. }) => {
+                    self.schedule.interval.min(POLL_INTERVAL)
+                }
+                Err(_) => self.schedule.interval.min(RETRY_INTERVAL),
             };
-            sleep(pause.unwrap_or(self.schedule.interval.min(retry))).await;
+            sleep(pause).await;
         }
     }
 
@@ -263,6 +285,7 @@ impl BackupService {
             .first()
             .map_or(1, |newest| newest.number + 1);
         let timestamp = time(Clock::system().now());
+        // The timestamp begins with YYYY-MM-DD.
         let date = format!("{timestamp:.10}");
         Ok(format!("{}{number:06}-{date}-{id}", self.prefix))
     }
@@ -292,7 +315,7 @@ impl BackupService {
     /// Returns this store's newest backup.
     fn prune_and_find_newest(&self) -> io::Result<Option<BackupFile>> {
         for file in self.backup_files()? {
-            if file.suffix.starts_with(UNVERIFIED_SUFFIX) {
+            if file.is_unverified() {
                 remove_if_present(&file.path)?;
             }
         }
@@ -301,7 +324,7 @@ impl BackupService {
         let mut intact = 0;
         backups.retain(|backup| backup.is_own);
         for (index, backup) in backups.iter().enumerate() {
-            let is_damaged = backup.suffix == DAMAGED_SUFFIX;
+            let is_damaged = backup.is_damaged();
             let is_newest = index == 0;
             intact += usize::from(!is_damaged);
             if intact > self.schedule.keep || is_damaged && !is_newest {

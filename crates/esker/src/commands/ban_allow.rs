@@ -1,7 +1,8 @@
 //! `esker ban` and `esker allow`: decisions about authors, events, kinds, words and addresses.
 //!
-//! Both commands take the same targets, and store one [`Change`] for each. A change without a value
-//! removes the operators' decision, so that the configuration applies again.
+//! Both commands take the same targets, and store one [`Change`] for each. A change has a [`Subject`], which is the kind
+//! of target, an *entry*, which is the target as text, and a [`Value`]. A change without a value removes the
+//! operators' decision, so that the configuration applies again.
 
 mod lift;
 mod list;
@@ -117,11 +118,18 @@ struct DecisionArgs {
     dry_run: bool,
 }
 
+/// The options that only `allow` has.
+#[derive(Default)]
+struct AllowOptions {
+    /// The changes for `--writers` and `--readers`.
+    access_changes: Vec<Change>,
+    /// `None` if the memberships have no end.
+    membership_secs: Option<i64>,
+}
+
 pub(crate) async fn ban(context: Context, Ban { decision }: Ban) -> anyhow::Result<Exit> {
-    let access_changes = Vec::new();
-    let membership_secs = None;
     decision
-        .run(&context, Verdict::Ban, access_changes, membership_secs)
+        .run(&context, Verdict::Ban, AllowOptions::default())
         .await
 }
 
@@ -134,25 +142,21 @@ pub(crate) async fn allow(context: Context, args: Allow) -> anyhow::Result<Exit>
         };
         Some(Change::new(Subject::Relay, entry, value))
     };
-    let access = [("writers", args.writers), ("readers", args.readers)];
-    let access_changes = access.into_iter().filter_map(change).collect();
-
-    let membership_secs = args.seconds.filter(|seconds| *seconds > 0);
-    args.decision
-        .run(&context, Verdict::Allow, access_changes, membership_secs)
-        .await
+    let flags = [("writers", args.writers), ("readers", args.readers)];
+    let options = AllowOptions {
+        access_changes: flags.into_iter().filter_map(change).collect(),
+        membership_secs: args.seconds.filter(|seconds| *seconds > 0),
+    };
+    args.decision.run(&context, Verdict::Allow, options).await
 }
 
 impl DecisionArgs {
-    /// Makes a change for each target, and then `access_changes`, which come from `--writers` and
-    /// `--readers`. With neither, it lists the earlier decisions.
-    async fn run(
-        self,
-        context: &Context,
-        verdict: Verdict,
-        access_changes: Vec<Change>,
-        membership_secs: Option<i64>,
-    ) -> anyhow::Result<Exit> {
+    /// Makes a change for each target, and then those of the options. With neither, it lists the earlier decisions.
+    async fn run(self, context: &Context, verdict: Verdict, options: AllowOptions) -> anyhow::Result<Exit> {
+        let AllowOptions {
+            access_changes,
+            membership_secs,
+        } = options;
         let only_lists = !self.names_anything() && access_changes.is_empty();
         if only_lists && (self.lift || self.dry_run || self.reason.is_some()) {
             return Err(Usage("name an author, an event, an address, a --kind or a --word".into()).into());
@@ -172,7 +176,8 @@ impl DecisionArgs {
                 return Err(Usage("--for applies only to authors".into()).into());
             }
 
-            // All are checked first, so that a mistake in one changes nothing.
+            // A preview fails for a change that the relay would refuse. All come first, so that a mistake in one
+            // changes nothing.
             for change in &changes {
                 let hidden_events = settings.relay.preview(change.clone()).await?;
                 if self.dry_run {
@@ -202,12 +207,12 @@ impl DecisionArgs {
 
     /// One change for each target, event, kind and word. Fails if one of them is malformed.
     async fn changes(&self, settings: &Settings, verdict: Verdict) -> anyhow::Result<Vec<Change>> {
-        let decide = if verdict.is_allow() {
+        let with_reason = if verdict.is_allow() {
             Value::Allowed
         } else {
             Value::Denied
         };
-        let value = (!self.lift).then(|| decide(self.reason.clone().unwrap_or_default()));
+        let value = (!self.lift).then(|| with_reason(self.reason.clone().unwrap_or_default()));
 
         let mut entries = Vec::new();
         for target in &self.targets {

@@ -2,13 +2,23 @@
 //!
 //! It reads the store's change log. With `--consumer`, it saves its position in the store under that name.
 //!
+//! A [`LogPosition`] is an offset together with the log's epoch. A [`LogTail`] reads the changes after one, a page at a
+//! time, and waits for more.
+//!
 //! # Invariants
 //!
 //! - A position is saved only after the events before it are handled, so after a crash an event may
 //!   be handled twice, but none is skipped.
 //! - With `--exec`, the position is saved after each event, and otherwise after each page.
 
-use std::{future::pending, io::ErrorKind, pin::pin, process::Stdio, sync::Arc, time::Duration};
+use std::{
+    future::pending,
+    io::ErrorKind,
+    pin::pin,
+    process::{ExitStatus, Stdio},
+    sync::Arc,
+    time::Duration,
+};
 
 use anyhow::{Context as _, bail};
 use esker_coord::Name;
@@ -88,6 +98,7 @@ pub(crate) async fn run(context: Context, mut args: Follow) -> anyhow::Result<Ex
         .into());
     }
     if let Some(consumer) = &args.consumer {
+        // This only validates the name.
         Name::new(consumer)?;
     }
 
@@ -171,6 +182,7 @@ impl Follower<'_> {
         let page_start = tail.position();
         let changes = match self.retrying(async || tail.read().await).await? {
             Tailed::Changes(changes) => changes,
+            // The log cannot continue at `page_start`.
             Tailed::Broken(gap) => {
                 let Some(saved) = self.restored_position(page_start).await? else {
                     bail!(
@@ -188,7 +200,22 @@ impl Follower<'_> {
             }
         };
 
-        for change in &changes {
+        if self.handle_changes(&changes, page_start).await? == Handled::Stopped {
+            return Ok(Handled::Stopped);
+        }
+        if let Some(next) = tail.position().filter(|next| page_start != Some(*next)) {
+            self.save_consumer_position(next).await?;
+        }
+        Ok(Handled::Done)
+    }
+
+    /// Handles the matching events of a page. It saves the position after each command, and before it stops.
+    async fn handle_changes(
+        &self,
+        changes: &[Change],
+        page_start: Option<LogPosition>,
+    ) -> anyhow::Result<Handled> {
+        for change in changes {
             let Change::Accepted(accepted) = change else {
                 continue;
             };
@@ -196,7 +223,7 @@ impl Follower<'_> {
                 continue;
             }
 
-            if self.handle(&accepted.event).await? == Handled::Stopped {
+            if self.handle_event(&accepted.event).await? == Handled::Stopped {
                 return Ok(Handled::Stopped);
             }
 
@@ -211,10 +238,6 @@ impl Follower<'_> {
             if is_stopping {
                 return Ok(Handled::Stopped);
             }
-        }
-
-        if let Some(next) = tail.position().filter(|next| page_start != Some(*next)) {
-            self.save_consumer_position(next).await?;
         }
         Ok(Handled::Done)
     }
@@ -282,7 +305,7 @@ impl Follower<'_> {
     }
 
     /// Prints an event, or runs the command for it until that succeeds.
-    async fn handle(&self, event: &Event) -> anyhow::Result<Handled> {
+    async fn handle_event(&self, event: &Event) -> anyhow::Result<Handled> {
         let Some(command) = &self.args.exec else {
             return match output::event(event.json()) {
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(Handled::Stopped),
@@ -293,8 +316,8 @@ impl Follower<'_> {
         let mut backoff = COMMAND_BACKOFF;
         loop {
             let problem = match execute(command, event).await {
-                Ok(None) => return Ok(Handled::Done),
-                Ok(Some(problem)) => problem,
+                Ok(status) if status.success() => return Ok(Handled::Done),
+                Ok(status) => format!("failed with {status}"),
                 Err(error) => format!("could not run: {error}"),
             };
             if self.context.interrupt.is_set() {
@@ -318,13 +341,13 @@ impl Follower<'_> {
     }
 }
 
-/// Runs a command with an event on its standard input. Returns a description of the failure, if it did not succeed.
-async fn execute(command: &str, event: &Event) -> std::io::Result<Option<String>> {
+/// Runs a command with an event on its standard input.
+async fn execute(command: &str, event: &Event) -> std::io::Result<ExitStatus> {
     let program = Program::start(shell(command).stdin(Stdio::piped()), Scope::Foreground)?;
     let exchange = Exchange {
         input: &[event.json(), &b"\n"[..]].concat(),
         ..Exchange::default()
     };
-    let ended = program.finish(exchange, pending::<()>()).await?.status;
-    Ok((!ended.success()).then(|| format!("failed with {ended}")))
+    let never_stop = pending::<()>();
+    Ok(program.finish(exchange, never_stop).await?.status)
 }

@@ -1,5 +1,6 @@
 //! `esker import`: verifies the events in files of any common format, and stores them in batches. Memory stays constant.
 
+mod counts;
 mod privacy;
 mod report;
 mod waiting;

@@ -1,4 +1,5 @@
 //! Translates the configurations of strfry, its router and nostr-rs-relay, for `esker import-config` (RELAY-49).
+//! The *router* is strfry's tool that copies events between relays. Its streams become mirrors (`router.rs`).
 //!
 //! A file is parsed into a flat list of [`Entry`]s, and the other relay's defaults are added for
 //! the settings that it leaves out. The tables in [`mappings`] say what each entry becomes, and
@@ -53,7 +54,9 @@ struct Translator<'p> {
     path: &'p Path,
     relay: &'static ForeignRelay,
     values: Values,
+    /// [`Values`] adds each value that it refuses to the same list.
     differences: Problems,
+    /// They are listed together, as the last difference.
     unneeded_settings: Vec<String>,
 }
 
@@ -98,23 +101,7 @@ pub(crate) fn translate(text: &str, path: &Path) -> Result<Translation, String> 
         translator.translate_relay(&mut entries, is_toml);
     }
 
-    let Translator {
-        values,
-        differences: Problems(mut differences),
-        unneeded_settings,
-        ..
-    } = translator;
-    if !unneeded_settings.is_empty() {
-        differences.push(format!(
-            "{}: these have no effect, or Esker needs no such setting: {}",
-            path.display(),
-            unneeded_settings.join(", ")
-        ));
-    }
-    Ok(Translation {
-        config: Config::new(values),
-        differences,
-    })
+    Ok(translator.finish())
 }
 
 /// The relay that knows more of the file's settings. A tie goes to strfry.
@@ -141,11 +128,24 @@ fn evidence_of_unknown_relay<'e>(
         // A file with only this setting may be rnostr's, whose default address differs.
         entries.iter().all(|entry| entry.name == "network.port")
     };
-    let foreign = entries.iter().find(|entry| !relay.has(&entry.name));
-    foreign.or(entries.first().filter(|_| is_doubtful))
+    let unknown = entries.iter().find(|entry| !relay.knows(&entry.name));
+    unknown.or(entries.first().filter(|_| is_doubtful))
 }
 
 impl Translator<'_> {
+    fn finish(mut self) -> Translation {
+        if !self.unneeded_settings.is_empty() {
+            let names = self.unneeded_settings.join(", ");
+            self.list_file_difference(&format!(
+                "these have no effect, or Esker needs no such setting: {names}"
+            ));
+        }
+        Translation {
+            config: Config::new(self.values),
+            differences: self.differences.0,
+        }
+    }
+
     /// Translates the file of a relay, as opposed to that of strfry's router.
     fn translate_relay(&mut self, entries: &mut Vec<Entry>, is_toml: bool) {
         let evidence = evidence_of_unknown_relay(self.relay, entries, is_toml).cloned();
@@ -179,6 +179,7 @@ impl Translator<'_> {
             let default = Entry {
                 name: name.to_owned(),
                 value: value.parse().unwrap_or_else(|_| value.into()),
+                // No line of the file has this number.
                 line: 0,
             };
             entries.insert(0, default);
@@ -241,8 +242,8 @@ impl Translator<'_> {
                 "lets other machines connect; behind a proxy, use 127.0.0.1 in `listen`",
             );
         }
-        let origin = if host.is_in_file() { host } else { port };
-        self.set(origin, "listen", &format!("{name}:{}", port.text()));
+        let source_entry = if host.is_in_file() { host } else { port };
+        self.set(source_entry, "listen", &format!("{name}:{}", port.text()));
     }
 
     /// Corrects or reports what follows from several keys together.
@@ -260,11 +261,10 @@ impl Translator<'_> {
 
         // Even with restricted writers, Esker accepts gift wraps (private messages, NIP-59) to an allowed author.
         if self.values.is_chosen("policy.allowed_authors") || self.values.is_chosen("policy.writers") {
-            self.differences.0.push(format!(
-                "{}: strangers may send gift wraps to allowed authors; to refuse them, add 1059 and 21059 \
-                 to `policy.denied_kinds`",
-                self.path.display()
-            ));
+            self.list_file_difference(
+                "strangers may send gift wraps to allowed authors; to refuse them, add 1059 and 21059 to \
+                 `policy.denied_kinds`",
+            );
         }
 
         // An event cannot be larger than the message that carries it.
@@ -301,6 +301,12 @@ impl Translator<'_> {
     fn set(&mut self, entry: &Entry, key: &str, value: &str) {
         let origin = self.origin(entry);
         self.values.set_text(key, value, origin, &mut self.differences);
+    }
+
+    /// Lists a difference that concerns no single entry.
+    fn list_file_difference(&mut self, difference: &str) {
+        let line = format!("{}: {difference}", self.path.display());
+        self.differences.0.push(line);
     }
 
     /// Lists a difference. `how` completes a sentence that begins with the entry.

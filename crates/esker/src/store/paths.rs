@@ -38,7 +38,7 @@ pub(crate) fn backup_folder(file: &Path) -> PathBuf {
 /// from the configuration's folder instead of the working folder (RELAY-81).
 pub(crate) fn probably_meant_file(config: &Config) -> Option<PathBuf> {
     let file = file(config)?;
-    let other = config.home_of(&config.origins.store)?.join(&file);
+    let other = config.relay_folder_for(&config.origins.store)?.join(&file);
     (other.exists() && !is_same(&file, &other)).then_some(other)
 }
 

@@ -10,7 +10,7 @@ use esker_events_api::EventStore;
 use esker_relay::internal::{Finding, Level};
 use esker_support::format::counted;
 
-use super::{BackupFile, CHECK, DAMAGED_SUFFIX};
+use super::{BackupFile, CHECK};
 use crate::backup::{Result, open_events};
 
 /// The newest intact backup of another store. Among several other stores, it is that with the most events.
@@ -33,7 +33,7 @@ impl ForeignBackup {
     pub(super) async fn choose(mut backups: Vec<BackupFile>, store: &dyn EventStore) -> Option<Self> {
         // The sort is stable, so this keeps each store's newest intact backup, or else its newest damaged one.
         backups.retain(|backup| !backup.is_own);
-        backups.sort_by_key(|backup| (backup.store_id.clone(), backup.suffix == DAMAGED_SUFFIX));
+        backups.sort_by_key(|backup| (backup.store_id.clone(), backup.is_damaged()));
         backups.dedup_by_key(|backup| backup.store_id.clone());
 
         let mut candidates = Vec::new();

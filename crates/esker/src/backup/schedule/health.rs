@@ -5,7 +5,7 @@ use std::{sync::atomic::Ordering::Relaxed, time::SystemTime};
 use esker_relay::internal::{Finding, Level};
 use esker_support::format::duration;
 
-use super::{BackupService, CHECK, DAMAGED_SUFFIX, RETRY_INTERVAL, foreign::ForeignBackup};
+use super::{BackupService, CHECK, RETRY_INTERVAL, foreign::ForeignBackup};
 
 impl BackupService {
     pub(super) fn health_finding(&self) -> Finding {
@@ -29,14 +29,14 @@ impl BackupService {
             (Some(last_failure), _) => Level::Problem
                 .of(CHECK, format!("none was made: {}", last_failure.replace('\n', " ")))
                 .remedy("see that `backup.folder` has free space and belongs to the relay's user, or run `esker check` for damage; the relay tries again within an hour"),
-            (None, Some(newest)) if newest.suffix == DAMAGED_SUFFIX && newest.number != self.repaired_after_backup.load(Relaxed) => {
+            (None, Some(newest)) if newest.is_damaged() && newest.number != self.repaired_after_backup.load(Relaxed) => {
                 Level::Problem.of(CHECK, "the last one has damaged events, so the older ones are kept").remedy("run `esker check`")
             }
             (None, Some(_)) if self.newest_lacks_files.load(Relaxed) => Level::Warning
                 .of(CHECK, "the last one lacks some uploaded files")
                 .remedy("run `esker check`; this warning ends when the store lacks no file"),
             (None, Some(_)) if age > Some(self.schedule.interval + RETRY_INTERVAL) => Level::Warning.of(CHECK, found).remedy("the relay's log names the cause"),
-            (None, Some(newest)) if newest.suffix == DAMAGED_SUFFIX => Level::Ok.of(CHECK, format!("{found}, and has damage that was repaired since; the older ones are kept")),
+            (None, Some(newest)) if newest.is_damaged() => Level::Ok.of(CHECK, format!("{found}, and has damage that was repaired since; the older ones are kept")),
             (None, Some(_)) => Level::Ok.of(CHECK, found),
             (None, None) => Level::Ok.of(CHECK, "the first one is being made"),
         };

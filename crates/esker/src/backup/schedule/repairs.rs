@@ -13,7 +13,7 @@ use esker_events_api::EventStore;
 use esker_relay::{Service, ServiceError};
 use tokio::time::{Instant, sleep};
 
-use super::{BackupFile, BackupService, DAMAGED_SUFFIX, POLL_INTERVAL};
+use super::{BackupFile, BackupService, POLL_INTERVAL};
 use crate::backup::{
     Result, read_all_events,
     uploads::{Transfer, add_media, fill_media_folder, media_folder},
@@ -45,21 +45,21 @@ async fn watch(backups: Arc<BackupService>, store: Arc<dyn EventStore>) -> Resul
     // Only a change from damaged to sound clears the alarm. If a backup becomes damaged while the
     // store is sound, the backup's disk is at fault, which no repair of the store can change. At
     // the start, a damaged backup counts as evidence that the store was damaged.
-    let mut was_damaged = newest_own_backup(&backups).is_some_and(|backup| backup.suffix == DAMAGED_SUFFIX);
+    let mut was_damaged = newest_own_backup(&backups).is_some_and(|backup| backup.is_damaged());
     let mut scanned_for_backup = None;
 
     loop {
         let mut pause = MIN_PAUSE;
         if let Some(backup) = newest_own_backup(&backups) {
             // A store knows only of the damage that it has read, so read all events once for each damaged backup.
-            if backup.suffix == DAMAGED_SUFFIX && scanned_for_backup != Some(backup.number) {
+            if backup.is_damaged() && scanned_for_backup != Some(backup.number) {
                 read_all_events(&*store).await?;
                 scanned_for_backup = Some(backup.number);
             }
 
             if has_known_damage(&*store).await? {
                 was_damaged = true;
-            } else if was_damaged && backup.suffix == DAMAGED_SUFFIX {
+            } else if was_damaged && backup.is_damaged() {
                 backups.repaired_after_backup.store(backup.number, Relaxed);
                 was_damaged = false;
             }

@@ -34,6 +34,13 @@ pub(super) enum ImportDecision {
     Wait(Arc<Event>),
 }
 
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct MissingRoom<'g> {
+    pub(super) id: &'g str,
+    /// According to the imported files.
+    pub(super) is_private: bool,
+}
+
 /// What the files have shown of a room.
 #[derive(Default)]
 struct RoomEvidence {
@@ -261,16 +268,18 @@ impl PrivacyGate {
             .collect()
     }
 
-    /// The ids of the rooms whose events nobody can read, because those rooms do not exist here, each with whether the
-    /// files show it to be private.
-    pub(super) fn missing_rooms(&self) -> BTreeSet<(&str, bool)> {
+    /// The rooms whose events nobody can read, because those rooms do not exist here.
+    pub(super) fn missing_rooms(&self) -> BTreeSet<MissingRoom<'_>> {
         let rooms = self
             .rooms
             .iter()
             .filter(|_| self.readership.hides_unknown_rooms());
         rooms
             .filter(|(id, room)| room.has_events && !self.readership.has_room(id))
-            .map(|(id, room)| (&**id, room.is_private()))
+            .map(|(id, room)| MissingRoom {
+                id,
+                is_private: room.is_private(),
+            })
             .collect()
     }
 }

@@ -1,4 +1,4 @@
-//! The report of an import: figures, and the refused lines.
+//! Follows each line of an import: decides whether its event may be stored, counts the result, and reports a refusal.
 //!
 //! The importer calls [`Report`] as its [`ImportObserver`]: `checked` after it has verified a line,
 //! `prepare` before it stores an event, `inserted` with the store's outcome, and `committed` after
@@ -9,12 +9,8 @@
 //! decided after the last line, when it is known which rooms are private.
 
 use std::{
-    collections::BTreeMap,
     io,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Instant,
 };
 
@@ -24,40 +20,14 @@ use esker_events_import::{ImportObserver, Verdict};
 use esker_nostr::{Event, EventFields as _, kind};
 use esker_relay::{AccessLimit, internal::Privacy};
 use indicatif::ProgressBar;
-use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use super::{
+    counts::ImportCounts,
     privacy::{ImportDecision, PrivacyGate},
     waiting::{Spool, SpoolEntry},
 };
 use crate::{administration::events, lines::Output, output, table};
-
-/// The figures of an import.
-#[derive(Default, Serialize)]
-struct ImportCounts {
-    /// Lines read, without blank ones.
-    read: u64,
-    /// Events that were new to the store.
-    stored: u64,
-    /// Events that left the store, because an event of this import replaced or deleted them. Some were stored by it, too.
-    #[serde(serialize_with = "serialize_counter")]
-    removed: Arc<AtomicU64>,
-    /// Events that were not stored, because the store has a newer version of them.
-    replaced: u64,
-    /// Events that were already stored.
-    duplicates: u64,
-    /// Events of ephemeral kinds, which are not stored.
-    ephemeral: u64,
-    /// Events that the rules of the store refused, by reason.
-    rejected: BTreeMap<String, u64>,
-    /// Events that were not stored, because more people could have read them.
-    private: u64,
-    /// Lines without a valid event.
-    invalid: u64,
-    /// Events that were not stored because of an error.
-    failed: u64,
-}
 
 /// The report of an import. Refused lines are shown at once.
 pub(super) struct Report {
@@ -66,15 +36,11 @@ pub(super) struct Report {
     rejects: Option<Output>,
     pub(super) gate: PrivacyGate,
     pub(super) spool: Spool,
-    /// The limits for whose lack events were left out.
+    /// The limits on readers that this store would need for the events that were left out.
     lacking_limits: Vec<AccessLimit>,
     refused_lines: u64,
     bar: ProgressBar,
     started: Instant,
-}
-
-fn serialize_counter<S: Serializer>(count: &AtomicU64, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_u64(count.load(Relaxed))
 }
 
 /// The number of refused lines that are shown. `--rejects` writes all of them.
@@ -102,7 +68,7 @@ impl Report {
         if !self.lacking_limits.contains(&limit) {
             self.lacking_limits.push(limit);
         }
-        self.refuse(source, line, "private: more people could read this event here")
+        self.report_refusal(source, line, "private: more people could read this event here")
     }
 
     /// Counts events that were stored, and then removed again because they have turned out to be private.
@@ -129,14 +95,14 @@ impl Report {
             let ids: Vec<_> = missing
                 .iter()
                 .take(MAX_ROOMS_SHOWN)
-                .map(|(id, _)| output::printable(id))
+                .map(|room| output::printable(room.id))
                 .collect();
             eprintln!(
                 "nobody sees the events of rooms that do not exist here, such as `{}`, until you run `esker room adopt`",
                 ids.join("`, `")
             );
         }
-        self.counts.private > 0 || missing.iter().any(|(_, is_private)| *is_private)
+        self.counts.private > 0 || missing.iter().any(|room| room.is_private)
     }
 
     /// An observer of the store that counts the removed events.
@@ -152,8 +118,14 @@ impl Report {
         })
     }
 
+    /// Counts and reports an event that the store's rules refuse.
+    fn reject(&mut self, source: &str, line: u64, reason: &str) -> io::Result<()> {
+        *self.counts.rejected.entry(reason.to_owned()).or_default() += 1;
+        self.report_refusal(source, line, reason)
+    }
+
     /// Shows a refused line, unless too many were shown, and writes it to the file of `--rejects`.
-    fn refuse(&mut self, source: &str, line: u64, reason: &str) -> io::Result<()> {
+    fn report_refusal(&mut self, source: &str, line: u64, reason: &str) -> io::Result<()> {
         self.refused_lines += 1;
         if self.refused_lines <= MAX_REFUSALS_SHOWN {
             self.bar.suspend(|| eprintln!("{source}:{line}: {reason}"));
@@ -201,20 +173,7 @@ impl Report {
             return Ok(());
         }
 
-        let mut rows = vec![
-            ("read".to_owned(), self.counts.read),
-            ("stored".to_owned(), self.counts.stored),
-            ("removed".to_owned(), self.counts.removed.load(Relaxed)),
-            ("replaced".to_owned(), self.counts.replaced),
-            ("duplicates".to_owned(), self.counts.duplicates),
-            ("ephemeral".to_owned(), self.counts.ephemeral),
-        ];
-        rows.extend(self.counts.rejected.clone());
-        rows.push(("private".to_owned(), self.counts.private));
-        rows.push(("invalid".to_owned(), self.counts.invalid));
-        rows.push(("failed".to_owned(), self.counts.failed));
-        let shown_even_if_zero = ["read", "stored"];
-        output::counts(rows, &shown_even_if_zero)?;
+        self.counts.print()?;
 
         if interrupted {
             output::line("stopped early; stored events are kept")?;
@@ -231,7 +190,7 @@ impl ImportObserver for Report {
             Verdict::Duplicate => self.counts.duplicates += 1,
             Verdict::Invalid(reason) => {
                 self.counts.invalid += 1;
-                self.refuse(source, line, reason)?;
+                self.report_refusal(source, line, reason)?;
             }
         }
         Ok(())
@@ -250,15 +209,14 @@ impl ImportObserver for Report {
             Err(error) => {
                 self.counts.invalid += 1;
                 let reason = format!("invalid: the limits on the event's readers are unknown: {error}");
-                return self
-                    .refuse(source, line, &output::printable(&reason))
-                    .map(|()| None);
+                self.report_refusal(source, line, &output::printable(&reason))?;
+                return Ok(None);
             }
         };
 
         if let Some(reason) = self.gate.refusal(&event, &privacy) {
-            *self.counts.rejected.entry(reason.to_owned()).or_default() += 1;
-            return self.refuse(source, line, reason).map(|()| None);
+            self.reject(source, line, reason)?;
+            return Ok(None);
         }
 
         let entry = || SpoolEntry {
@@ -292,9 +250,8 @@ impl ImportObserver for Report {
             Outcome::Replaced => self.counts.replaced += 1,
             Outcome::Failed(_) => self.counts.failed += 1,
             Outcome::Rejected(_) => {
-                let (_, reason) = outcome.reply();
-                *self.counts.rejected.entry(reason.clone()).or_default() += 1;
-                self.refuse(source, line, &reason)?;
+                let (_is_accepted, reason) = outcome.reply();
+                self.reject(source, line, &reason)?;
             }
         }
         Ok(())

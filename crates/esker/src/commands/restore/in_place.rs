@@ -15,7 +15,7 @@ use tracing::subscriber::{NoSubscriber, with_default};
 use super::stores::{RestoreTarget, open_source};
 use crate::backup::{
     BackupError,
-    restore::{RestoreMode, RestoreReport},
+    restore::{CarryOver, RestoreMode, RestoreReport},
 };
 use crate::{
     administration::events,
@@ -69,7 +69,7 @@ pub(super) async fn finish_in_place(
         if lacks_log {
             eprintln!("warning: {LOST_WITH_LOG}");
         }
-        report.has_only_jobs = true;
+        report.carry_over = CarryOver::Needless;
         return Ok(report);
     }
 
@@ -89,10 +89,10 @@ pub(super) async fn finish_in_place(
     if let Some(previous) = previous {
         let previous = open_source(config, previous, mode).await;
         let previous = previous.map_err(|error| BackupError::Relay(error.into()));
-        report.carry_over(previous, &restored, mode).await;
+        report.carry_over = CarryOver::run(previous, &restored, mode).await;
     }
 
-    report.finish(&restored).await;
+    report.finish_restore(&restored).await;
     rotate_sessions(coordination).await?;
     target.close().await;
     Ok(report)

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::backup::restore::{RestoreMode, RestoreReport};
+use crate::backup::restore::{CarryOver, RestoreMode, RestoreReport};
 use esker_coord::engine::with_sources;
 use esker_relay::internal::{AccessRule, Carried, LaterGrants, Subject};
 use serde_json::{Value, json};
@@ -108,13 +108,14 @@ pub(super) fn print_restore(
     mode: RestoreMode,
     in_json: bool,
 ) -> anyhow::Result<Exit> {
+    let carried = report.carry_over.carried();
     if in_json {
         output::line(json!({
             "events": report.events,
             "previous": report.previous_path,
-            "carried_over": report.carried.as_ref().map(|carried| counts_to_json(&carried.kept)),
-            "lost": report.carried.as_ref().map(|carried| counts_to_json(&carried.lost)),
-            "grants": report.carried.as_ref().map(|carried| &carried.grants),
+            "carried_over": carried.map(|carried| counts_to_json(&carried.kept)),
+            "lost": carried.map(|carried| counts_to_json(&carried.lost)),
+            "grants": carried.map(|carried| &carried.grants),
             "dry_run": mode.is_dry_run,
         }))?;
     } else {
@@ -129,13 +130,13 @@ pub(super) fn print_restore(
     for problem in report.problems.iter().take(MAX_PROBLEMS_SHOWN) {
         eprintln!("warning: {}", printable(problem));
     }
-    if let Some(reason) = &report.carry_over_error {
+    if let CarryOver::Failed(reason) = &report.carry_over {
         eprintln!(
             "warning: cannot use the previous store: {}",
             printable(&with_sources(reason))
         );
     }
-    if report.carried.is_none() && !report.has_only_jobs {
+    if matches!(report.carry_over, CarryOver::NotAttempted | CarryOver::Failed(_)) {
         eprintln!(
             "warning: bans, deletions, requests to vanish and withdrawn rights since the backup are undone; repeat those that you \
                  know of"
@@ -144,8 +145,8 @@ pub(super) fn print_restore(
     warn_of_access(&report.missing_access);
 
     let is_complete = report.problems.is_empty()
-        && report.carry_over_error.is_none()
-        && report.carried.as_ref().is_none_or(|carried| !carried.has_damage);
+        && !matches!(report.carry_over, CarryOver::Failed(_))
+        && carried.is_none_or(|carried| !carried.has_damage);
     Ok(if is_complete { Exit::Done } else { Exit::Partly })
 }
 
@@ -156,7 +157,7 @@ fn restore_lines(report: &RestoreReport, config: &Config) -> Vec<String> {
     );
     let mut lines = vec![format!("{restored}; offsets and fences jump ahead")];
 
-    if let Some(carried) = &report.carried {
+    if let Some(carried) = report.carry_over.carried() {
         let state = state_lines(carried, "lost:");
         if state.is_empty() {
             lines.push("the previous store has no later events or decisions".to_owned());
@@ -174,7 +175,7 @@ fn restore_lines(report: &RestoreReport, config: &Config) -> Vec<String> {
             "the previous store is now {}; delete it when all is well",
             printable(&previous_path)
         ));
-        if let Some(carried) = &report.carried {
+        if let Some(carried) = report.carry_over.carried() {
             lines.extend(merge_advice(carried, &previous_path, config));
         }
     }

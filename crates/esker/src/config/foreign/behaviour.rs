@@ -62,9 +62,4 @@ impl Translator<'_> {
             );
         }
     }
-
-    fn list_file_difference(&mut self, difference: &str) {
-        let line = format!("{}: {difference}", self.path.display());
-        self.differences.0.push(line);
-    }
 }

@@ -1,7 +1,7 @@
 //! The settings of strfry and nostr-rs-relay, and what each means to Esker.
 //!
 //! A *setting* is a name in the other relay's file, and a *key* is one in Esker's. A *difference* is a message that tells
-//! the user what `esker import-config` could not keep.
+//! the user what `esker import-config` could not keep. An [`Entry`] is a setting with its value.
 
 use super::Entry;
 
@@ -73,30 +73,38 @@ pub(super) struct ForeignRelay {
     pub(super) differences: &'static [&'static str],
     /// The sections whose settings have no effect unless their setting `enabled` is on.
     pub(super) sections_needing_enabled: &'static [&'static str],
-    /// `(setting, when, difference)`: the difference is listed after the setting's name.
-    pub(super) remarks: &'static [(&'static str, When, &'static str)],
+    pub(super) remarks: &'static [SettingRemark],
+}
+
+/// A difference that is listed in addition to a setting's mapping.
+pub(super) struct SettingRemark {
+    setting: &'static str,
+    when: When,
+    /// It completes a sentence that begins with the setting.
+    pub(super) difference: &'static str,
 }
 
 /// The values of a setting to which a remark applies.
 #[derive(Clone, Copy)]
-pub(super) enum When {
+enum When {
     Always,
     On,
     Off,
 }
 
-impl When {
-    pub(super) fn applies(self, is_off: bool) -> bool {
-        match self {
-            Self::Always => true,
-            Self::On => !is_off,
-            Self::Off => is_off,
-        }
+impl SettingRemark {
+    pub(super) fn applies_to(&self, entry: &Entry) -> bool {
+        self.setting == entry.name
+            && match self.when {
+                When::Always => true,
+                When::On => !entry.is_off(),
+                When::Off => entry.is_off(),
+            }
     }
 }
 
 impl ForeignRelay {
-    pub(super) fn has(&self, name: &str) -> bool {
+    pub(super) fn knows(&self, name: &str) -> bool {
         self.mapping_of(name).is_some() || self.without_equivalent.iter().any(|known| is_named(known, name))
     }
 
@@ -110,12 +118,11 @@ impl ForeignRelay {
 
     /// Returns the mapping of a setting, or `None` if it is unknown or has no equivalent.
     pub(super) fn mapping_of(&self, name: &str) -> Option<Mapping> {
-        let found = self.mappings.iter().find(|(known, _)| is_named(known, name));
-        found
-            .map(|(_, found)| *found)
-            .or([self.address_setting, self.port_setting, self.contact_setting]
-                .contains(&name)
-                .then_some(Mapping::Dependent))
+        if let Some((_, mapping)) = self.mappings.iter().find(|(known, _)| is_named(known, name)) {
+            return Some(*mapping);
+        }
+        let dependent = [self.address_setting, self.port_setting, self.contact_setting];
+        dependent.contains(&name).then_some(Mapping::Dependent)
     }
 }
 
@@ -254,31 +261,31 @@ pub(super) static STRFRY: ForeignRelay = ForeignRelay {
     differences: &["strfry accepts clients at any path, but Esker only at that of `relay.url`"],
     sections_needing_enabled: &["relay.filterValidation."],
     remarks: &[
-        (
-            "db",
-            When::Always,
-            "is not read; move the events with `strfry export | esker import -`",
-        ),
-        (
-            "events.ephemeralEventsLifetimeSeconds",
-            When::Always,
-            "has no equivalent: Esker passes ephemeral events on, and never stores them",
-        ),
-        (
-            "relay.auth.enabled",
-            When::Off,
-            "has no equivalent: clients can always authenticate, and then read their own private events",
-        ),
-        (
-            "relay.auth.restrictReadToInvolvedPubkey",
-            When::Off,
-            "has no equivalent: private events go only to their author and recipients, not to every authenticated client",
-        ),
-        (
-            "relay.writePolicy.plugin",
-            When::On,
-            "runs through `sh -c` in Esker's working folder, so its path should be absolute",
-        ),
+        SettingRemark {
+            setting: "db",
+            when: When::Always,
+            difference: "is not read; move the events with `strfry export | esker import -`",
+        },
+        SettingRemark {
+            setting: "events.ephemeralEventsLifetimeSeconds",
+            when: When::Always,
+            difference: "has no equivalent: Esker passes ephemeral events on, and never stores them",
+        },
+        SettingRemark {
+            setting: "relay.auth.enabled",
+            when: When::Off,
+            difference: "has no equivalent: clients can always authenticate, and then read their own private events",
+        },
+        SettingRemark {
+            setting: "relay.auth.restrictReadToInvolvedPubkey",
+            when: When::Off,
+            difference: "has no equivalent: private events go only to their author and recipients, not to every authenticated client",
+        },
+        SettingRemark {
+            setting: "relay.writePolicy.plugin",
+            when: When::On,
+            difference: "runs through `sh -c` in Esker's working folder, so its path should be absolute",
+        },
     ],
 };
 
@@ -408,30 +415,30 @@ pub(super) static NOSTR_RS_RELAY: ForeignRelay = ForeignRelay {
     ],
     sections_needing_enabled: &["pay_to_relay."],
     remarks: &[
-        (
-            "authorization.nip42_auth",
-            When::Off,
-            "has no equivalent: Esker asks a client to authenticate when a request needs a key",
-        ),
-        (
-            "database.data_directory",
-            When::Always,
-            "is not read; move the events with `esker import nostr.db`",
-        ),
-        (
-            "database.engine",
-            When::Always,
-            "is not used; Esker has its own tables in `store`. From PostgreSQL, move the events with `esker sync`",
-        ),
-        (
-            "limits.messages_per_sec",
-            When::On,
-            "applies to each IP address, not to all clients together",
-        ),
-        (
-            "limits.limit_scrapers",
-            When::On,
-            "is only approximated: a filter needs ids, authors or a tag, but no second condition",
-        ),
+        SettingRemark {
+            setting: "authorization.nip42_auth",
+            when: When::Off,
+            difference: "has no equivalent: Esker asks a client to authenticate when a request needs a key",
+        },
+        SettingRemark {
+            setting: "database.data_directory",
+            when: When::Always,
+            difference: "is not read; move the events with `esker import nostr.db`",
+        },
+        SettingRemark {
+            setting: "database.engine",
+            when: When::Always,
+            difference: "is not used; Esker has its own tables in `store`. From PostgreSQL, move the events with `esker sync`",
+        },
+        SettingRemark {
+            setting: "limits.messages_per_sec",
+            when: When::On,
+            difference: "applies to each IP address, not to all clients together",
+        },
+        SettingRemark {
+            setting: "limits.limit_scrapers",
+            when: When::On,
+            difference: "is only approximated: a filter needs ids, authors or a tag, but no second condition",
+        },
     ],
 };

@@ -89,12 +89,10 @@ impl Translator<'_> {
             self.list_public_messages(entry);
         }
 
-        let remarks = self
-            .relay
-            .remarks
-            .iter()
-            .filter(|(name, when, _)| *name == entry.name && when.applies(entry.is_off()));
-        remarks.for_each(|(.., remark)| self.list_difference(entry, remark));
+        let relay = self.relay;
+        for remark in relay.remarks.iter().filter(|remark| remark.applies_to(entry)) {
+            self.list_difference(entry, remark.difference);
+        }
     }
 
     /// Lists each kind of private message that the result serves to everybody, as the other relay did.
