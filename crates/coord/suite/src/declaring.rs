@@ -288,6 +288,32 @@ pub async fn cq_27_each_given_option_wins_over_the_declared_one(world: World) {
     Box::pin(job_options::check_declared(world.store(), "Queue", enqueue)).await;
 }
 
+pub async fn cq_27_a_schedule_keeps_its_limit_for_a_declared_serial_key(world: World) {
+    let jobs = world.queue("q");
+    let declared = JobOptions {
+        serial_key: Some("s".to_owned()),
+        serial_limit: Some(2),
+        ..JobOptions::default()
+    };
+    let mut code = AppCode::default();
+    code.add_queue(jobs.clone(), SettingsChange::new(), declared)
+        .unwrap();
+    declare(&world, None, code).await;
+
+    let given = JobOptions {
+        serial_limit: Some(5),
+        ..JobOptions::default()
+    };
+    jobs.schedule("daily", "@daily", given.job("x").unwrap())
+        .await
+        .unwrap();
+    world.advance(86_400).await;
+    fire_due_schedules(world.store()).await.unwrap();
+
+    let id = claim(&jobs, "w").await.job().id;
+    assert_eq!(world.job_details("q", id).await.facts.serial_limit, Some(5));
+}
+
 #[derive(Serialize, Deserialize)]
 struct ExportTask;
 

@@ -235,6 +235,8 @@ fn declared_cases() -> Vec<DeclaredCase> {
             json!({ "run_at": 2000, "expires_at": 2005 }),
         ),
         (json!({ "serial_key": "own" }), json!({ "serial": ["own", 2] })),
+        (json!({ "serial_limit": 1 }), json!({ "serial": ["s", 1] })),
+        (json!({ "serial_limit": 5 }), json!({ "serial": ["s", 5] })),
         (
             json!({ "serial_key": "own", "serial_limit": 1 }),
             json!({ "serial": ["own", 1] }),
@@ -321,6 +323,7 @@ pub(crate) async fn check_declared(
         json!({}),
         json!({}),
         json!({ "unique_key": "u", "on_repeat": "skip" }),
+        json!({ "on_repeat": "replace" }),
     ] {
         ids.push(
             enqueue(&replacing, given.as_object().unwrap())
@@ -330,6 +333,7 @@ pub(crate) async fn check_declared(
         );
     }
     assert!(ids[0] < ids[1] && ids[1] == ids[2], "{interface}: {ids:?}");
+    assert!(ids[2] < ids[3], "{interface}: {ids:?}");
     let stored = store.queue(&replacing, QueueOptions::default()).unwrap();
     assert_eq!(stored.get_job(ids[0]).await.unwrap(), None, "{interface}");
 }

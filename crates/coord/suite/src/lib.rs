@@ -554,6 +554,7 @@ macro_rules! all_rules {
                 cq_27_a_tasks_options_hold_whoever_enqueues,
                 cq_27_each_omitted_option_comes_from_the_latest_declaration,
                 cq_27_each_given_option_wins_over_the_declared_one,
+                cq_27_a_schedule_keeps_its_limit_for_a_declared_serial_key,
                 cq_27_a_task_declares_all_its_options_and_those_of_a_queues_handle_win,
                 cq_27_a_delivery_takes_the_declared_options_over_the_defaults_of_outboxes,
                 cd_09_only_its_own_app_and_a_plain_call_move_a_schedule_to_another_queue,

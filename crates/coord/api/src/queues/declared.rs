@@ -84,9 +84,7 @@ impl CheckedJob {
                 defaults.backoff_base_s,
             ),
             on_repeat: given(explicit.on_repeat, keys.on_repeat, Repeat::default()),
-            serial_limit: keys
-                .serial()
-                .and_then(|(_, limit)| given(explicit.serial_limit, limit, 1)),
+            serial_limit: given(explicit.serial_limit, keys.serial_limit, 1).filter(|limit| *limit > 0),
             idempotency_ttl_s: (self.extras.idempotency())
                 .and_then(|(_, ttl_s)| given(explicit.idempotency_ttl_s, ttl_s, DEFAULT_TTL_S)),
             ..JobOptions::default()

@@ -39,7 +39,7 @@ pub struct JobKeys {
     pub on_repeat: Repeat,
     /// Jobs with this key and this limit run in order.
     pub serial_key: Option<String>,
-    /// How many jobs with the serial key may run concurrently.
+    /// How many jobs with the serial key may run concurrently. It is 0 if neither a key nor a limit is given.
     pub serial_limit: i64,
 }
 
@@ -55,10 +55,10 @@ impl JobKeys {
         Some((self.serial_key.as_deref()?, self.serial_limit))
     }
 
-    /// The keys as JSON, or `None` if there are none.
+    /// The keys as JSON, or `None` if there are no keys and no options for them.
     pub fn to_json(&self) -> Option<String> {
-        let any = self.unique_key.is_some() || self.serial_key.is_some();
-        any.then(|| serde_json::to_string(self).expect("text and numbers can be encoded"))
+        (*self != Self::default())
+            .then(|| serde_json::to_string(self).expect("text and numbers can be encoded"))
     }
 
     /// Parses the output of [`to_json`](Self::to_json). Returns `None` if it is damaged.

@@ -122,9 +122,8 @@ impl JobOptions {
             (None, Some(time)) => Start::At(time),
             (None, None) => Start::Now,
         };
-        // An option of a key is dropped if the job lacks the key, so that a task can set it for all of its jobs.
-        let on_repeat = self.on_repeat.filter(|_| self.unique_key.is_some());
-        let serial_limit = self.serial_key.as_ref().map(|_| self.serial_limit.unwrap_or(1));
+        // `serial_limit` and `on_repeat` stay without their keys, which the queue's declaration may add (CQ-27).
+        let serial_limit = self.serial_limit.or(self.serial_key.is_some().then_some(1));
         let ttl_s = self.idempotency_ttl_s.unwrap_or(DEFAULT_TTL_S);
         let idempotency_ttl_s = self.idempotency_key.is_some().then_some(ttl_s);
 
@@ -142,7 +141,7 @@ impl JobOptions {
             boundary: None,
             keys: JobKeys {
                 unique_key: self.unique_key,
-                on_repeat: on_repeat.unwrap_or_default(),
+                on_repeat: self.on_repeat.unwrap_or_default(),
                 serial_key: self.serial_key,
                 serial_limit: serial_limit.unwrap_or(0),
             },
