@@ -226,6 +226,8 @@ fn declared_cases() -> Vec<DeclaredCase> {
         same(json!({ "priority": 0, "max_attempts": 3, "visibility_timeout_s": 300, "backoff_base_s": 5 })),
         same(json!({ "dead_letter_retention_s": 5, "unique_key": "own" })),
         same(json!({ "tenant": "own", "tenant_limit": 1 })),
+        // False counts as omitted.
+        (json!({ "attempts_per_step": false }), json!({})),
         (
             json!({ "delay": 0 }),
             json!({ "run_at": 1000, "expires_at": 1020 }),
