@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 import esker
 import pytest
-from conftest import APPS, MAX_WAIT, until
+from conftest import APPS, MAX_WAIT, PROGRAM, until
 from esker import _processes
 from esker.testing import Jobs
 
@@ -63,6 +63,13 @@ def test_work_42_the_hook_of_another_process_gets_the_payload_after_a_crash(on_s
     work(on_sqlite, language, "crashes")
     assert entries(on_sqlite, "failures", 1) == [["crash", {"user": "ada"}]]
     assert not re.search(r"\bada\b", "".join(on_sqlite.read("stderr")))
+
+
+def test_ci_12_a_worker_with_two_kinds_of_queues_counts_once(on_sqlite):
+    on_sqlite.app.migrate()
+    work(on_sqlite, "python", "child", "blocking_child")
+    until(lambda: on_sqlite.sql("SELECT count(*) FROM esker_workers") == [(2,)])
+    assert "1 live worker" in on_sqlite.run(PROGRAM, "--store", on_sqlite.url, "doctor").stdout
 
 
 @pytest.mark.parametrize(("prefix", "slots"), [("", 2), ("blocking_", 1)])

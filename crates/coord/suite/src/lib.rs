@@ -583,6 +583,7 @@ macro_rules! all_rules {
             ],
             operating: [
                 ci_12_a_worker_is_listed_while_it_runs,
+                ci_12_the_parts_of_a_worker_are_listed_as_one,
                 ci_12_an_entry_is_stale_far_from_its_renewal_in_either_direction,
                 cj_26_the_latest_report_stays_with_its_job,
             ],

@@ -48,6 +48,20 @@ pub async fn ci_12_a_worker_is_listed_while_it_runs(world: World) {
     assert!(live_workers(world.store()).await.unwrap().is_empty());
 }
 
+pub async fn ci_12_the_parts_of_a_worker_are_listed_as_one(world: World) {
+    for (id, name, queue) in [(1, "one", "a"), (2, "two", "a"), (3, "one", "b"), (4, "one", "c")] {
+        let part = format!(r#"{{"name":"{name}","queues":["{queue}"],"slots":{id},"is_part":true}}"#);
+        world.inner().register_worker(id, part).await.unwrap();
+    }
+
+    let live = live_workers(world.store()).await.unwrap();
+    let listed: Vec<_> = live
+        .iter()
+        .map(|worker| format!("{}: {}, {}", worker.name, worker.queues.join(" "), worker.slots))
+        .collect();
+    assert_eq!(listed, ["one: a b c, 8", "two: a, 2"]);
+}
+
 pub async fn ci_12_an_entry_is_stale_far_from_its_renewal_in_either_direction(world: World) {
     let engine = world.inner();
     engine.register_worker(1, "killed".into()).await.unwrap();

@@ -31,10 +31,12 @@ impl Supervisor<'_> {
         reports: ReportSender,
     ) -> anyhow::Result<()> {
         let reports = hello.failures.then_some(&reports);
+        // The dispatchers share a name, by which the registry lists them as one worker (CI-12).
+        let name = WorkOptions::default().worker;
         let workers = pools
             .iter()
             .filter(|pool| queues.iter().any(|(spec, _)| pool.serves(spec)))
-            .map(|pool| self.dispatch(pool, queues, reports));
+            .map(|pool| self.dispatch(&name, pool, queues, reports));
         let consuming = consumers
             .iter()
             .map(|(spec, consumer)| self.consume(spec, consumer, pools, reports));
@@ -84,6 +86,7 @@ impl Supervisor<'_> {
     /// Runs the jobs of one kind of queue in the slots of its pool (WORK-11).
     async fn dispatch(
         &self,
+        name: &str,
         pool: &ProcessPool,
         queues: &[(&QueueSpec, Queue)],
         reports: Option<&ReportSender>,
@@ -124,6 +127,7 @@ impl Supervisor<'_> {
 
         let served = queues.map(|(spec, queue)| (queue.clone(), spec.prefetch));
         let options = WorkOptions {
+            worker: name.to_owned(),
             concurrency: pool.size(),
             grace: self.grace,
             ..WorkOptions::default()

@@ -224,7 +224,8 @@ impl Dispatcher {
             },
             deaths: Deaths::new(engine.clone(), worker.clone(), execution.observers.clone()),
             observers: execution.observers.clone(),
-            presence: Presence::new(engine.clone(), &options.worker, names, options.concurrency),
+            presence: Presence::new(engine.clone(), &options.worker, names, options.concurrency)
+                .placed(execution.placement),
             worker,
             stopping: stop.child_token(),
             grace_expired: execution.grace_expired.clone(),

@@ -14,7 +14,8 @@ use futures_util::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{BoxFuture, Engine, Error, Name, Outcome, Result, Store, WorkOptions};
+use super::start::Placement;
+use crate::{BoxFuture, Crash, Engine, Error, Name, Outcome, Result, Store, WorkOptions};
 
 pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -39,12 +40,24 @@ pub struct LiveWorker {
     /// The schedules that its code declares. A worker has a second entry for these, without queues (CD-06).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     schedules: Vec<String>,
+    /// True for an entry of `esker worker`, which has one for each kind of queue, all with the same random name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_part: bool,
 }
 
 /// Returns the live workers, ordered by name.
 pub async fn live_workers(store: &Store) -> Result<Vec<LiveWorker>> {
     let mut workers = entries(store).await?;
     workers.retain(|worker| worker.schedules.is_empty());
+    workers.dedup_by(|part, whole| {
+        let is_same_worker = part.is_part && whole.is_part && part.name == whole.name;
+        if is_same_worker {
+            whole.queues.append(&mut part.queues);
+            whole.slots += part.slots;
+            whole.started_at = whole.started_at.min(part.started_at);
+        }
+        is_same_worker
+    });
     Ok(workers)
 }
 
@@ -107,9 +120,16 @@ impl Presence {
                 slots,
                 started_at: 0,
                 schedules: Vec::new(),
+                is_part: false,
             },
             last_renewal: Mutex::default(),
         }
+    }
+
+    /// Marks the entry as one part of its worker if its handlers run in a pool of supervised processes.
+    pub(super) fn placed(mut self, placement: Placement) -> Self {
+        self.worker.is_part = placement.crash_extent() == Crash::Process;
+        self
     }
 
     /// The entry that names the schedules of a worker's code.
