@@ -65,6 +65,15 @@ def test_work_42_the_hook_of_another_process_gets_the_payload_after_a_crash(on_s
     assert not re.search(r"\bada\b", "".join(on_sqlite.read("stderr")))
 
 
+def test_work_16_a_report_outlives_the_crash_of_the_next_job(on_sqlite):
+    on_sqlite.enqueue("crashes", {"max_attempts": 1}, user="ada")
+    work(on_sqlite, "python", "crashes", HOLD_FIRST_REPORT="1")
+    entries(on_sqlite, "held", 1)
+
+    on_sqlite.enqueue("crashes", {"max_attempts": 1}, user="bob")
+    assert sorted(payload["user"] for _, payload in entries(on_sqlite, "failures", 2)) == ["ada", "bob"]
+
+
 def test_ci_12_a_worker_with_two_kinds_of_queues_counts_once(on_sqlite):
     on_sqlite.app.migrate()
     work(on_sqlite, "python", "child", "blocking_child")

@@ -43,6 +43,15 @@ if "SENTRY" in os.environ:
         sentry_sdk.set_tag("hook", "must not reach another job")
 
 
+if "HOLD_FIRST_REPORT" in os.environ:
+
+    @app.on_error
+    async def hold(_failure):
+        if not os.path.exists("held"):
+            log("held", True)
+            await asyncio.sleep(600)
+
+
 @app.on_error
 def note(failure):
     log("failures", [failure.cause, failure.payload])

@@ -45,7 +45,7 @@ impl ReportSender {
         self.backlog.room().await;
     }
 
-    /// Returns a token that is cancelled once the report is confirmed or logged.
+    /// Returns a token that is cancelled once [`FailureReport::deliver`] has ended, or the report is dropped.
     fn send(&self, failure: FailedMessage, run_process: Option<InUse>) -> CancellationToken {
         let is_settled = CancellationToken::new();
         // If the receiver is gone, the report is dropped, which logs it.
@@ -53,7 +53,7 @@ impl ReportSender {
             _entry: self.backlog.add(failure.bytes()),
             failure,
             run_process,
-            _settles: is_settled.clone().drop_guard(),
+            settles: Some(is_settled.clone().drop_guard()),
             is_delivered: false,
         });
         is_settled
@@ -111,14 +111,14 @@ pub(super) struct FailureReport {
     /// Counts the report in the backlog until it is dropped.
     _entry: BacklogEntry,
     /// Cancels the token that `ReportSender::send` has returned.
-    _settles: DropGuard,
+    settles: Option<DropGuard>,
     is_delivered: bool,
 }
 
 impl FailureReport {
     /// Sends the report to the run's process. If there is none, or it ends first, the report goes to the process that
-    /// `another` yields. There is no third attempt, because the app's hook may be what kills the processes.
-    pub(super) async fn deliver(mut self, another: impl Future<Output = Option<Arc<Link>>>) {
+    /// `another` yields. Returns whether the report is delivered.
+    pub(super) async fn deliver(&mut self, another: impl Future<Output = Option<Arc<Link>>>) -> bool {
         if let Some(process) = &self.run_process {
             self.is_delivered = self.send_to(&process.link).await;
         }
@@ -126,9 +126,16 @@ impl FailureReport {
         if !self.is_delivered
             && let Some(link) = another.await
         {
-            self.failure.run = None;
-            self.is_delivered = self.send_to(&link).await;
+            self.deliver_to(&link).await;
         }
+        drop(self.settles.take());
+        self.is_delivered
+    }
+
+    /// Sends the report to a process other than that of its run.
+    pub(super) async fn deliver_to(&mut self, link: &Arc<Link>) {
+        self.failure.run = None;
+        self.is_delivered = self.send_to(link).await;
     }
 
     /// Returns `false` if the process ends before it confirms the report. A timeout counts as delivery.

@@ -246,7 +246,7 @@ impl Session<'_> {
 
     /// Sends the program the reports of failures that have collected.
     async fn deliver_all(&self, reports: &mut mpsc::UnboundedReceiver<FailureReport>) {
-        while let Ok(report) = reports.try_recv() {
+        while let Ok(mut report) = reports.try_recv() {
             report.deliver(async { Some(Arc::clone(self.link)) }).await;
         }
     }

@@ -26,7 +26,10 @@ use futures_util::{
     future::{LocalBoxFuture, join_all, select_all},
     stream::poll_fn,
 };
-use tokio::{sync::mpsc, time::sleep};
+use tokio::{
+    sync::{Semaphore, mpsc},
+    time::sleep,
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -124,7 +127,8 @@ impl Supervisor<'_> {
         // The processes must outlive the reports, so the end of this future begins the shutdown.
         let reporting = async {
             let _shutdown = shutdown.drop_guard_ref();
-            let deliver = async |report: FailureReport| report.deliver(self.any_process(&pools)).await;
+            let extra_processes = Semaphore::new(1);
+            let deliver = async |report: FailureReport| self.deliver(report, &pools, &extra_processes).await;
             tokio::select! {
                 () = for_each_received(reports, deliver) => {}
                 () = async { work_has_ended.cancelled().await; sleep(LAST_REPORTS_TIMEOUT).await } => {}
@@ -133,6 +137,23 @@ impl Supervisor<'_> {
 
         let (kept, worked, (), ()) = tokio::join!(keeping, working, retiring, reporting);
         kept.into_iter().chain([worked]).collect()
+    }
+
+    /// Delivers a report. If a process of the pools dies with it, a job may be the cause, so the last attempt is in a
+    /// process without jobs (WORK-16). No other follows, because the app's hook may be what kills the processes.
+    async fn deliver(&self, mut report: FailureReport, pools: &[ProcessPool], extra_processes: &Semaphore) {
+        if report.deliver(self.any_process(pools)).await || self.is_in_parent() {
+            return;
+        }
+
+        let _permit = extra_processes.acquire().await;
+        if !self.stop.is_cancelled() {
+            let send = async |link: &Arc<Link>| {
+                report.deliver_to(link).await;
+                Ok(())
+            };
+            let _not_started = Box::pin(self.run_in_extra_process(send)).await;
+        }
     }
 
     /// Waits for a process that takes jobs. Does not wait after the stop, because no further process starts then.

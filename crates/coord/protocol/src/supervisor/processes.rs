@@ -73,7 +73,7 @@ impl Supervisor<'_> {
         ProcessPool::new(kind, processes, jobs_per_process.into(), execution)
     }
 
-    /// Runs a job in a process of its own.
+    /// Runs a job, or delivers a report, in a process of its own.
     pub(super) async fn run_in_extra_process(
         &self,
         forward: impl AsyncFnOnce(&Arc<Link>) -> Result<(), JobError>,
