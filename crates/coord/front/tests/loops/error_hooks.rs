@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::{
+    time::run_within,
     worker::Log,
     world::{World, job_gone, run},
 };
@@ -126,6 +127,34 @@ fn cj_29_no_handler_starts_while_hooks_have_16_mib_of_failures() {
             assert_eq!(log.take().len(), 32);
             sleep(Duration::from_secs(5)).await;
             assert_eq!(log.take().len(), 2);
+        };
+        worker.run_until(scenario).await.unwrap();
+    });
+}
+
+#[test]
+fn co_04_a_delivery_does_not_time_out_while_it_waits_for_the_hooks() {
+    run_within(Duration::from_mins(2), async {
+        let world = World::new();
+        let log = Log::default();
+        let worker = Worker::with_state(&world.store, log.clone())
+            .task(async |_: Mail, _| Err::<(), _>(JobError::fail("x".repeat(1 << 19))))
+            .outbox("hooks", async |delivery| {
+                delivery.state().add(delivery.attempts.to_string());
+                Ok(())
+            })
+            .on_error(async |_, _| sleep(Duration::from_secs(70)).await);
+
+        let scenario = async {
+            for _ in 0..32 {
+                enqueue(&world, false).await;
+                sleep(Duration::from_millis(100)).await;
+            }
+            world.store.outbox("hooks").unwrap().enqueue("x").await.unwrap();
+            sleep(Duration::from_secs(65)).await;
+            assert_eq!(log.take().len(), 0);
+            sleep(Duration::from_secs(10)).await;
+            assert_eq!(log.take(), ["1"]);
         };
         worker.run_until(scenario).await.unwrap();
     });

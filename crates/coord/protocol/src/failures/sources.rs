@@ -6,7 +6,7 @@
 use std::sync::{Arc, OnceLock};
 
 use esker_coord_runtime::{
-    Attempt, ConsumerFailure, FailureCause, FailureObserver, JobFailure, Name, Payload, Remote,
+    Attempt, ConsumerFailure, FailureCause, FailureObserver, HookBacklog, JobFailure, Name, Payload, Remote,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -121,6 +121,10 @@ impl WorkerObserver {
 }
 
 impl FailureObserver for WorkerObserver {
+    fn backlog(&self) -> Option<&HookBacklog> {
+        Some(&self.0.backlog)
+    }
+
     fn on_stored(&self, job: &Attempt, stored: JobFailure) {
         let failure = FailedMessage {
             id: job.id,

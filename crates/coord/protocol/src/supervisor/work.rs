@@ -103,9 +103,6 @@ impl Supervisor<'_> {
         };
 
         let handler = async |job: &Attempt| {
-            if let Some(reports) = reports {
-                reports.wait_for_room().await;
-            }
             let spec = specs[job.queue.as_str()];
             let forward = async |link: &Arc<Link>| {
                 if let Some(seconds) = spec.timeout {

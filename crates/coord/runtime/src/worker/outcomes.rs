@@ -58,6 +58,15 @@ impl Observers {
         }
     }
 
+    /// Waits until the error hooks have caught up with the failures.
+    pub(super) async fn wait_for_room(&self) {
+        if let Some(failures) = &self.failures
+            && let Some(backlog) = failures.backlog()
+        {
+            backlog.room().await;
+        }
+    }
+
     /// Reports an outcome, together with the facts that the job has collected.
     pub(super) fn report(&self, job: &Attempt, outcome: RunOutcome) {
         let measurement = Measurement {

@@ -217,11 +217,14 @@ async fn call_handler(
 
     // The permits, such as the slot, are held until the handler ends.
     let _permits = match context.dispatched {
-        Some((gate, assignment)) => Some(
-            gate.wait_for_start(job, assignment)
+        Some((gate, assignment)) => {
+            let permits = gate
+                .wait_for_start(job, assignment)
                 .await
-                .ok_or_else(JobError::release)?,
-        ),
+                .ok_or_else(JobError::release)?;
+            context.observers.wait_for_room().await;
+            Some(permits)
+        }
         None => None,
     };
     let _timer = HandlerTimer::start(job);

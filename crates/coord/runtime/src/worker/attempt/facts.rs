@@ -8,13 +8,18 @@ use std::{
 use esker_db_api::Instant;
 
 use super::Attempt;
-use crate::{Job, worker::error::JobFailure};
+use crate::{HookBacklog, Job, worker::error::JobFailure};
 
 /// Receives the failures that the store has recorded. It replaces the default logging, so it must log them itself, as
 /// well as pass them to the app's error hooks.
 pub trait FailureObserver: Send + Sync {
     /// Is called once for each failure.
     fn on_stored(&self, job: &Attempt, failure: JobFailure);
+
+    /// The failures that the error hooks have not finished. A dispatcher starts no handler while that is full (CJ-29).
+    fn backlog(&self) -> Option<&HookBacklog> {
+        None
+    }
 }
 
 /// What a job collects for its report.

@@ -90,6 +90,10 @@ impl FailureReporter {
 }
 
 impl FailureObserver for FailureReporter {
+    fn backlog(&self) -> Option<&HookBacklog> {
+        Some(&self.backlog)
+    }
+
     fn on_stored(&self, job: &Attempt, failure: JobFailure) {
         log_failure(job, &failure);
 

@@ -226,15 +226,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
             .collect();
         let execution = Execution::in_tasks(grace_expired).observed_by(failures.observers());
         let route = self.router();
-        let backlog = failures.backlog.clone();
-        let handler = move |job: &Attempt| {
-            let backlog = backlog.clone();
-            let running = route(job);
-            job.shared().run_as_task(Box::pin(async move {
-                backlog.room().await;
-                running.await
-            }))
-        };
+        let handler = move |job: &Attempt| job.shared().run_as_task(route(job));
         Box::pin(dispatch(queues, self.options.clone(), execution, handler, stop))
     }
 
