@@ -77,7 +77,7 @@ def test_work_16_a_report_outlives_the_crash_of_the_next_job(on_sqlite):
 def test_ci_12_a_worker_with_two_kinds_of_queues_counts_once(on_sqlite):
     on_sqlite.app.migrate()
     work(on_sqlite, "python", "child", "blocking_child")
-    until(lambda: on_sqlite.sql("SELECT count(*) FROM esker_workers") == [(2,)])
+    until(lambda: on_sqlite.sql("SELECT count(*) FROM esker_workers WHERE description LIKE '%child%'") == [(2,)])
     assert "1 live worker" in on_sqlite.run(PROGRAM, "--store", on_sqlite.url, "doctor").stdout
 
 
