@@ -192,3 +192,55 @@ async fn next_event(receiver: &mut EventReceiver) -> anyhow::Result<StreamEvent>
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use esker_coord_memory::{MemoryEngine, Options};
+    use esker_coord_simulation::{Fault, Script};
+    use esker_db_api::{BoxFuture, SimulatedTime, simulate};
+    use tokio::time::sleep;
+
+    use super::*;
+
+    /// Gives Esker the time of tokio's paused clock.
+    struct PausedTime;
+
+    impl SimulatedTime for PausedTime {
+        fn now(&self) -> std::time::Instant {
+            Instant::now().into_std()
+        }
+
+        fn since_epoch(&self) -> Duration {
+            Duration::ZERO
+        }
+
+        fn sleep(&self, wait: Duration) -> BoxFuture<'static, ()> {
+            Box::pin(sleep(wait))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn work_54_a_subscription_reports_an_outage_thirty_seconds_after_its_first_failure() {
+        simulate(Some(&PausedTime));
+        let script = Script::default();
+        let store = script.wrap(Store::new(MemoryEngine::open(Options::default())));
+        let stream = store.stream("s").unwrap();
+        let mut receiver = stream.subscribe_after(0).await.unwrap();
+
+        // The wait before the outage does not count.
+        let outage = async {
+            sleep(Duration::from_mins(1)).await;
+            script.fail("read", vec![Fault::Aborted; 100]);
+            stream.publish("x").await.unwrap();
+            Instant::now()
+        };
+        let (received, began) = tokio::join!(next_event(&mut receiver), outage);
+        let waited = began.elapsed();
+        simulate(None);
+
+        let error = received.unwrap_err().to_string();
+        assert_eq!(error, "the stream could not be read for 30 s");
+        // The pause between two reads is at most five seconds.
+        assert!((30..=35).contains(&waited.as_secs()), "{waited:?}");
+    }
+}
