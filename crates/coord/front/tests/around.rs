@@ -105,7 +105,7 @@ mod measuring {
         Counter, Gauge, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder, SharedString, Unit,
     };
 
-    use super::{Attempt, JobError, queue};
+    use super::{Attempt, CancellationToken, JobError, WorkOptions, queue};
 
     /// The values of all counters, and the numbers of recorded times, by name and labels.
     #[derive(Default)]
@@ -142,6 +142,33 @@ mod measuring {
         }
         fn register_histogram(&self, key: &Key, _: &Metadata<'_>) -> Histogram {
             Histogram::from_arc(Arc::new(Times(self.of(key))))
+        }
+    }
+
+    #[test]
+    fn cj_16_a_worker_starts_the_counter_of_each_result_at_zero() {
+        let recorded = Recorded::default();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .build()
+            .unwrap();
+        metrics::with_local_recorder(&recorded, || {
+            runtime.block_on(async {
+                let queue = queue(&["a"]).await;
+                let stop = CancellationToken::new();
+                let handler = async |_: &Attempt| {
+                    stop.cancel();
+                    Ok(())
+                };
+                let working = queue.work(WorkOptions::default(), handler, stop.clone());
+                working.await.unwrap();
+            });
+        });
+
+        let recorded = recorded.0.into_inner().unwrap();
+        for result in ["done", "retried", "dead", "released", "lost"] {
+            let counter = &recorded[&format!("esker_jobs_total queue=mails result={result}")];
+            assert_eq!(counter.load(SeqCst), u64::from(result == "done"), "{result}");
         }
     }
 

@@ -281,6 +281,21 @@ fn cj_48_a_worker_that_starts_during_an_outage_waits_for_its_end() {
 }
 
 #[test]
+fn cj_48_a_worker_retries_its_start_with_growing_pauses_until_its_stop() {
+    run(async {
+        let world = World::new();
+        world.script.fail("schedule", vec![Fault::Aborted; 100]);
+        let (worker, _) = world.worker();
+        let worker = worker.schedule("digest", "@daily", Mail("digest".into()));
+
+        let report = worker.run_until(sleep(Duration::from_secs(10))).await.unwrap();
+        assert_eq!(report.claimed, 0);
+        let tries = world.script.calls("schedule");
+        assert!((9..=12).contains(&tries), "{tries} tries");
+    });
+}
+
+#[test]
 fn cj_48_a_worker_warns_if_it_is_dropped_and_not_if_it_is_stopped() {
     let (log, _collecting) = Log::of_thread();
     let warnings = || log.text().matches("the worker was dropped").count();

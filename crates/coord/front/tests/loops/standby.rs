@@ -106,6 +106,17 @@ impl Host {
         self.answer_time(&[WAKE]).await == Some(0)
     }
 
+    /// Enqueues a job, and returns whether the worker waits before it starts that.
+    async fn yields(&self) -> bool {
+        let before = self.started_jobs.get();
+        self.queue.enqueue("endless").await.unwrap();
+        run_ready_tasks().await;
+        let has_yielded = self.started_jobs.get() == before;
+        sleep(SETTLE_TIME).await;
+        assert_eq!(self.started_jobs.get(), before + 1);
+        has_yielded
+    }
+
     /// Lets the worker miss two jobs and hear of a rival, so that it stands by at the next wake.
     async fn lose_to_rival(&self) {
         for _ in 0..2 {
@@ -161,6 +172,21 @@ fn cw_10_a_worker_without_rivals_always_answers_at_once_and_announces_after_two_
         for _ in 0..3 {
             assert!(host.answers_at_once().await);
         }
+    });
+}
+
+#[test]
+fn cw_10_a_worker_whose_rival_has_gone_stops_announcing_after_a_hundred_jobs() {
+    run(async {
+        let host = Host::start(9).await;
+        host.finish.cancel();
+        host.send(ANNOUNCEMENT).await;
+        for _ in 0..102 {
+            host.queue.enqueue("finishes").await.unwrap();
+            sleep(SETTLE_TIME).await;
+        }
+        let announcements = host.sent().into_iter().filter(|channel| channel == ANNOUNCEMENT);
+        assert_eq!(announcements.count(), 100);
     });
 }
 
@@ -310,21 +336,55 @@ fn cw_12_a_lone_worker_yields_at_every_eighth_wake_until_it_misses_a_job() {
     run(async {
         let host = Host::start_in(World::new(), 99).await;
         host.start_jobs(2).await;
-        let yields = async || {
-            let before = host.started_jobs.get();
-            host.queue.enqueue("endless").await.unwrap();
-            run_ready_tasks().await;
-            let has_yielded = host.started_jobs.get() == before;
-            sleep(SETTLE_TIME).await;
-            assert_eq!(host.started_jobs.get(), before + 1);
-            has_yielded
-        };
-
         for wake in 1..=25 {
-            assert_eq!(yields().await, wake <= 8 || wake % 8 == 0, "wake {wake}");
+            assert_eq!(host.yields().await, wake <= 8 || wake % 8 == 0, "wake {wake}");
         }
         assert!(host.answers_at_once().await);
-        assert!(yields().await);
+        assert!(host.yields().await);
+    });
+}
+
+#[test]
+fn cw_12_a_lone_worker_yields_again_after_an_announcement() {
+    run(async {
+        let host = Host::start(99).await;
+        host.start_jobs(2).await;
+        for wake in 1..=9 {
+            assert_eq!(host.yields().await, wake <= 8, "wake {wake}");
+        }
+        host.send(ANNOUNCEMENT).await;
+        assert!(host.yields().await);
+    });
+}
+
+#[test]
+fn cw_12_wakes_that_arrive_during_one_yield_count_once() {
+    run(async {
+        let host = Host::start_in(World::new(), 99).await;
+        host.start_jobs(2).await;
+        for _ in 0..3 {
+            host.send(WAKE).await;
+        }
+        for wake in 1..=9 {
+            assert_eq!(host.yields().await, wake <= 8, "wake {wake}");
+        }
+    });
+}
+
+#[test]
+fn cw_12_a_worker_that_has_yielded_still_stands_by_before_it_announces() {
+    run(async {
+        let host = Host::start(9).await;
+        host.start_jobs(2).await;
+        host.send(ANNOUNCEMENT).await;
+        host.sent();
+
+        host.queue.enqueue("endless").await.unwrap();
+        sleep(Duration::from_millis(11)).await;
+        assert_eq!(host.started_jobs.get(), 3);
+        assert!(host.sent().is_empty());
+        sleep(SETTLE_TIME).await;
+        assert_eq!(host.sent(), [ANNOUNCEMENT]);
     });
 }
 
