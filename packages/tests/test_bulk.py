@@ -95,6 +95,23 @@ def test_cj_25_sql_refuses_a_missing_payload_and_an_unknown_option(world):
             )
 
 
+@pytest.mark.parametrize("key", ["unique_key", "idempotency_key"])
+def test_cj_25_sql_refuses_one_key_for_several_jobs_but_not_for_one(world, key):
+    def enqueue(payloads):
+        options = json.dumps({key: "k"})
+        world.sql(
+            f"SELECT esker.enqueue_jobs('q', '{{{payloads}}}'::text[], '{options}')"
+            if world.is_postgres
+            else f"INSERT INTO esker_enqueue_jobs (queue, payloads, options) VALUES ('q', '[{payloads}]', '{options}')"
+        )
+
+    world.app.migrate()
+    with pytest.raises(REFUSALS, match="only one would remain"):
+        enqueue('"1","2"')
+    enqueue('"1"')
+    assert len(world.app.queue("q").jobs("ready")) == 1
+
+
 def test_cj_25_a_batch_commits_with_its_transaction_and_reaches_a_worker(world):
     world.work("python")
     assert world.enqueue("add", a=0, b=0).result(MAX_WAIT) == 0

@@ -7,6 +7,7 @@ use esker_coord_runtime::{Error, Name, Outcome, Store, StreamEngine as _};
 use esker_testing::poll_while;
 use futures_util::future::join_all;
 use tokio::sync::Barrier;
+use tokio_postgres::error::SqlState;
 
 use crate::support::{Database, engine, stats};
 
@@ -418,6 +419,8 @@ async fn cs_24_each_sql_function_publishes_all_events_of_a_batch_or_none() {
             publish("{}", "NULL").await.unwrap();
             publish("{a,NULL}", "NULL").await.unwrap_err();
             publish("{a,b}", "'{k}'").await.unwrap_err();
+            publish("{a}", "'{k,l}'").await.unwrap_err();
+            publish("{a}", "ARRAY[repeat('k', 2049)]").await.unwrap_err();
             publish("{a,b}", r#"'{k,""}'"#).await.unwrap_err();
             let stored = client
                 .query("SELECT FROM esker.streams WHERE name = $1", &[&name])
@@ -435,6 +438,23 @@ async fn cs_24_each_sql_function_publishes_all_events_of_a_batch_or_none() {
                 [(1, b'a', None), (2, b'b', None), (3, b'c', Some("k"))],
                 "{name}"
             );
+
+            // The last argument is the time. A backslash in a key comes back as it was.
+            publish("{d}", r"ARRAY[repeat('k', 2047) || '\'], 77")
+                .await
+                .unwrap();
+            let events = store.stream(&name).unwrap().read_since(3, 9).await.unwrap();
+            assert_eq!(events[0].key, Some("k".repeat(2047) + "\\"), "{name}");
+            assert_eq!(events[0].created_at, 77, "{name}");
+
+            for arguments in [
+                format!("' ', '{{a}}'::{payload_type}[]"),
+                format!("'s', NULL::{payload_type}[]"),
+            ] {
+                let call = format!("SELECT esker.{function}({arguments})");
+                let refused = client.batch_execute(&call).await.unwrap_err();
+                assert_eq!(refused.code(), Some(&SqlState::INVALID_PARAMETER_VALUE), "{call}");
+            }
         }
     }
 }

@@ -23,6 +23,36 @@ async fn cs_12_a_write_advances_an_offset_only_from_the_stored_one() {
 }
 
 #[tokio::test]
+async fn cs_24_the_view_takes_a_time_json_values_and_keys_of_up_to_2048_bytes() {
+    let fx = Fixture::new();
+    let conn = Connection::open(fx.folder.path().join("coord.db")).unwrap();
+    let publish = |stream: &str, key: &str| {
+        let insert = "INSERT INTO esker_publish_events (stream, payloads, keys, created_at) \
+            VALUES (?1, ?2, json_array(?3, 'k', NULL), 77)";
+        conn.execute(insert, (stream, r#"[{"a":1},[2],"\\u0000"]"#, key))
+    };
+
+    let longest = "é".repeat(1024);
+    publish(" ", "k").unwrap_err();
+    publish("s", &format!("{longest}k")).unwrap_err();
+    publish("s", &longest).unwrap();
+
+    let events = fx.store.stream("s").unwrap().read_since(0, 9).await.unwrap();
+    let found = events.iter().map(|event| {
+        let payload = str::from_utf8(event.payload.as_bytes()).unwrap();
+        (payload, event.key.as_deref(), event.created_at)
+    });
+    assert_eq!(
+        found.collect::<Vec<_>>(),
+        [
+            (r#"{"a":1}"#, Some(longest.as_str()), 77),
+            ("[2]", Some("k"), 77),
+            (r"\u0000", None, 77)
+        ]
+    );
+}
+
+#[tokio::test]
 async fn cs_24_the_view_publishes_all_events_of_a_batch_or_none() {
     let fx = Fixture::new();
     let stream = fx.store.stream("s").unwrap();
@@ -36,6 +66,18 @@ async fn cs_24_the_view_publishes_all_events_of_a_batch_or_none() {
     publish(r#"["a", null]"#, None).unwrap_err();
     publish(r#"["a", "b"]"#, Some(r#"["k"]"#)).unwrap_err();
     publish(r#"["a", "b"]"#, Some(r#"["k", ""]"#)).unwrap_err();
+    for (payloads, keys) in [
+        (r#""a""#, None),
+        (r#"{"a": "b"}"#, None),
+        ("[1]", None),
+        (r#"["\u0000"]"#, None),
+        (r#"["a"]"#, Some(r#"["k\u0000"]"#)),
+        (r#"["a"]"#, Some(r#"["k", "l"]"#)),
+        (r#"["a"]"#, Some("[1]")),
+        ("[]", Some("{}")),
+    ] {
+        assert!(publish(payloads, keys).is_err(), "{payloads} with {keys:?}");
+    }
     assert_eq!(fx.ask("SELECT count(*) FROM esker_streams"), 0);
 
     let mut wakes = stream.listen().await.unwrap();
