@@ -165,6 +165,36 @@ async function deadJobsAreDeletedAsCounted() {
   await shows(page, '1 dead');
 }
 
+/** Refreshes at once, as when a hidden tab is shown, until the condition holds. */
+async function refreshUntil(session, condition) {
+  const timer = await session.evaluate(() => setInterval(() => document.dispatchEvent(new Event('visibilitychange')), 100));
+  await condition;
+  await session.evaluate((id) => clearInterval(id), timer);
+}
+
+async function failedRefreshesAreNamed() {
+  await page.goto(home);
+  await page.mouse.move(0, 0);
+  const answer = (status, body) => (route) => route.fulfill({ status, body, contentType: 'text/html' });
+  const failures = [
+    [answer(503, '<p role="alert">The store is away.</p>'), /Not updated since .* The store is away\./],
+    [answer(502, 'Bad Gateway'), 'The server answers with status 502.'],
+    [answer(401, 'Sign in'), 'Your session has ended.'],
+    [(route) => route.abort(), 'The server does not answer.'],
+  ];
+  let failure;
+  await page.route('**', (route) => (failure ? failure(route) : route.fallback()));
+  for (const [respond, reason] of failures) {
+    failure = respond;
+    await refreshUntil(page, shows(page, reason));
+    assert.equal(await page.locator('[data-refresh].outdated').count(), 1);
+  }
+
+  failure = undefined;
+  await refreshUntil(page, page.locator('[data-stale]').waitFor({ state: 'hidden' }));
+  await page.locator('[data-refresh]:not(.outdated)').waitFor();
+}
+
 async function outagesAreNamed() {
   const store = new URL(setup.store);
   const { hostname, port } = store;
@@ -212,6 +242,7 @@ await runSteps(
         rowsStayUnderThePointer,
         aRefreshKeepsScrollingAndTyping,
         deadJobsAreDeletedAsCounted,
+        failedRefreshesAreNamed,
       ]
     : [outagesAreNamed],
 );

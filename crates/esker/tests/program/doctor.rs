@@ -455,6 +455,7 @@ async fn ci_28_a_job_that_a_lost_worker_locks_is_named_with_its_remedies() {
     for text in ["job 1 of the queue mail", &end, SETTING] {
         report.has("locked jobs", "warning", text);
     }
+    assert!(!report.get("locked jobs").to_string().contains("0 more"));
     client.batch_execute(&end).await.unwrap();
 
     let pooler = esker_testing::postgres::Pooler::start(&database);
