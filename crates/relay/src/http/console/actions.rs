@@ -204,19 +204,22 @@ pub(super) async fn undo(console: Console, form: Bytes) -> Page {
     node.read_changes().await?;
     let settings = node.snapshot();
     let stored = &settings.stored;
-    if let Some(reason) = numbers
-        .iter()
-        .find_map(|number| stored.history.undoable(*number).err())
-    {
-        let is_undone = |number: &i64| {
-            stored
-                .history
-                .get(*number)
-                .is_some_and(|made| stored.is_undone(made))
-        };
-        if numbers.iter().all(is_undone) {
-            return Ok(console.tell(&form, &Notice::unchanged("this was undone already")));
-        }
+    let obstacle = |number: &i64| stored.history.undoable(*number).err();
+    let is_undone = |number: &i64| {
+        stored
+            .history
+            .get(*number)
+            .is_some_and(|made| stored.is_undone(made))
+    };
+
+    // The changes that were undone since the page was shown are left out (RELAY-260).
+    let listed = numbers.len();
+    numbers.retain(|number| obstacle(number).is_none() || !is_undone(number));
+    let repeated = listed - numbers.len();
+    if repeated > 0 && numbers.iter().all(is_undone) {
+        return Ok(console.tell(&form, &Notice::unchanged("this was undone already")));
+    }
+    if let Some(reason) = numbers.iter().find_map(obstacle) {
         drop(acting);
         return console
             .problem(StatusCode::NOT_FOUND, &format!("Nothing was changed: {reason}."))
@@ -232,8 +235,18 @@ pub(super) async fn undo(console: Console, form: Bytes) -> Page {
             counted(spared, "change")
         )
     });
+    let repeats = (repeated > 0).then(|| {
+        format!(
+            "This left out {} that had been undone already.",
+            counted(repeated as u64, "change")
+        )
+    });
+    let left_out = repeats
+        .into_iter()
+        .chain(spared)
+        .reduce(|first, second| format!("{first} {second}"));
     match undone {
-        Ok(action) => Ok(redirect_back(&console, action, &form, spared).await),
+        Ok(action) => Ok(redirect_back(&console, action, &form, left_out).await),
         Err(error) => failure(&console, &error).await,
     }
 }

@@ -4,7 +4,7 @@ use esker_relay::internal::{Change, Invite, Operator, Subject, Value};
 use serde_json::json;
 
 use super::{
-    browser::{Browser, MODERATOR, has, text},
+    browser::{Browser, MODERATOR, form_of, has, text},
     nodes::{Engine, Nodes, community},
 };
 use crate::{
@@ -18,6 +18,8 @@ on_every_engine! {
     relay_260_adding_a_member_again_is_new_only_while_the_membership_has_an_end,
     relay_260_an_admins_ban_is_new_if_a_moderators_does_not_reach_the_event,
     relay_260_the_undo_of_a_third_ban_restores_what_was_before_the_first,
+    relay_260_an_undo_leaves_out_and_counts_what_was_undone_meanwhile,
+    relay_260_an_undo_counts_both_its_repeated_and_its_spared_changes,
     relay_260_each_form_of_a_room_acts_once,
     relay_269_only_a_member_who_lacks_the_role_uses_up_a_valid_invite,
 }
@@ -121,6 +123,53 @@ async fn relay_260_the_undo_of_a_third_ban_restores_what_was_before_the_first(en
     assert_eq!(
         commands.entries(Subject::Author),
         [(key(1), Value::Allowed(String::new()))]
+    );
+}
+
+async fn ban_four_authors(browser: &Browser, nodes: &Nodes) {
+    let entries = [1, 2, 3, 4].map(key).join("&entry=");
+    let form = format!("choice=author+deny&confirmed=yes&entry={entries}");
+    browser.submit(nodes.relay(0), "/change", &form).await;
+}
+
+async fn relay_260_an_undo_leaves_out_and_counts_what_was_undone_meanwhile(engine: Engine) {
+    let nodes = Nodes::start(engine, community).await;
+    let relay = nodes.relay(0);
+    let browser = Browser::of(&nodes, OPERATOR).await;
+    ban_four_authors(&browser, &nodes).await;
+    let undo = form_of(&browser.html(relay, "/changes").await, "Undo");
+    ask(relay, "unbanpubkey", json!([key(2)])).await;
+
+    has(
+        &browser.submit(relay, "/undo", &undo).await,
+        &[
+            "lifted the ban on 3 authors",
+            "left out 1 change that had been undone already",
+        ],
+    );
+    assert_eq!(ask(relay, "listbannedpubkeys", json!([])).await, json!([]));
+    has(
+        &browser.submit(relay, "/undo", &undo).await,
+        &["this was undone already"],
+    );
+}
+
+async fn relay_260_an_undo_counts_both_its_repeated_and_its_spared_changes(engine: Engine) {
+    let nodes = Nodes::start(engine, community).await;
+    let relay = nodes.relay(0);
+    let browser = Browser::of(&nodes, OPERATOR).await;
+    ban_four_authors(&browser, &nodes).await;
+    ask(relay, "banpubkey", json!([key(1), "the leader"])).await;
+    let undo = form_of(&browser.html(relay, "/changes").await, "Undo 3 of 4");
+    ask(relay, "unbanpubkey", json!([key(2)])).await;
+
+    has(
+        &browser.submit(relay, "/undo", &undo).await,
+        &[
+            "lifted the ban on 2 authors",
+            "left out 1 change that",
+            "left 1 change in place",
+        ],
     );
 }
 
