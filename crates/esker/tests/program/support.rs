@@ -5,6 +5,7 @@ use std::{
     ops::{Deref, DerefMut},
     path::{Path, PathBuf},
     process::{Child, ChildStderr, Command, ExitStatus, Output, Stdio},
+    sync::mpsc::{self, RecvTimeoutError},
     time::Duration,
 };
 
@@ -228,6 +229,22 @@ impl Relay {
     pub(crate) fn stop(mut self) -> ExitStatus {
         signal(&self.process, Signal::TERM);
         self.process.wait().unwrap()
+    }
+
+    /// Waits for a line of the log that contains `text`. If none comes, it kills the relay, so that the test fails.
+    pub(crate) fn wait_for_log(&mut self, text: &str) {
+        let process = &self.process;
+        let log = &mut self.stderr;
+        let (waiting, ended) = mpsc::channel::<()>();
+        std::thread::scope(|scope| {
+            scope.spawn(move || {
+                if ended.recv_timeout(Duration::from_mins(2)) == Err(RecvTimeoutError::Timeout) {
+                    signal(process, Signal::KILL);
+                }
+            });
+            wait_for_line(log, text);
+            drop(waiting);
+        });
     }
 
     /// Kills it with SIGKILL. Dropping it also waits for its end.

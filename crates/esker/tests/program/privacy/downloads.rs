@@ -6,7 +6,7 @@ use super::{
     MEMBER, OWNER, READER, STRANGER, folder, is_mirror_complete, key, keys, offer, only_members, sign,
     stored, wait_for_shortfall, words,
 };
-use crate::support::{Client, Relay, lines, until, wait_for_line};
+use crate::support::{Client, Relay, lines, until};
 
 #[tokio::test]
 async fn relay_194_a_members_key_fetches_other_peoples_events_only_into_a_closed_store() {
@@ -379,5 +379,5 @@ async fn relay_283_a_mirror_warns_of_the_keys_own_event_that_becomes_public() {
     ));
     let mut relay = Relay::start(&ours, &[]);
     until(async || stored(&ours).contains("note")).await;
-    wait_for_line(&mut relay.stderr, "anyone can read the key's own events here");
+    relay.wait_for_log("anyone can read the key's own events here");
 }

@@ -120,10 +120,7 @@ async fn relay_210_health_checks_and_doctor_fail_while_commits_wait_for_a_standb
 
     standby.stop("fast");
     until(async || answers(&relay, "HTTP/1.1 503")).await;
-    wait_for_line(
-        &mut relay.stderr,
-        "no synchronous standby has confirmed a commit within 1s",
-    );
+    relay.wait_for_log("no synchronous standby has confirmed a commit within 1s");
     assert_eq!(fail_over(), "problem");
 
     standby.start_again();
