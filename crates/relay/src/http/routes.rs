@@ -193,3 +193,23 @@ fn is_private(address: IpAddr) -> bool {
         IpAddr::V6(address) => address.is_loopback() || address.is_unique_local(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::is_private;
+
+    #[test]
+    fn relay_24_only_the_own_machine_and_private_networks_are_private() {
+        for (address, expected) in [
+            ("127.0.0.1", true),
+            ("10.1.2.3", true),
+            ("192.168.0.7", true),
+            ("203.0.113.7", false),
+            ("::1", true),
+            ("fd12::7", true),
+            ("2001:db8::7", false),
+        ] {
+            assert_eq!(is_private(address.parse().unwrap()), expected, "{address}");
+        }
+    }
+}

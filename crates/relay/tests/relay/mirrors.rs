@@ -106,17 +106,17 @@ async fn relay_29_a_mirror_has_a_direction_a_filter_and_the_relays_own_rules() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn relay_29_a_mirror_uploads_drafts_and_wallets_only_if_its_filter_names_them() {
-    let events = [1, 7375, 17_375, 30_024, 31_234].map(|kind| sign(1, kind, &[], ""));
+    let events = [1, 7375, 17_375, 30_024, 31_234, 7374, 7376, 30_403].map(|kind| sign(1, kind, &[], ""));
     for (filter, state, expected) in [
         (
             "{}",
-            "1 delivered, 4 declined here",
-            [true, false, false, false, false],
+            "1 delivered, 7 declined here",
+            [true, false, false, false, false, false, false, false],
         ),
         (
             r#"{"kinds":[1,30024]}"#,
             "2 delivered",
-            [true, false, false, true, false],
+            [true, false, false, true, false, false, false, false],
         ),
     ] {
         let other = TestRelay::start();

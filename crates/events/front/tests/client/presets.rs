@@ -112,3 +112,15 @@ async fn store_d09_a_preset_refuses_several_urls_in_one_text() {
     let error = opened.err().unwrap().to_string();
     assert!(error.contains("`Options::relay_urls`"), "{error}");
 }
+
+#[tokio::test]
+async fn store_d09_a_preset_checks_each_url_for_a_space_inside_it() {
+    for (second, is_refused) in [
+        ("wss://b.example\twss://c.example", true),
+        (" wss://b.example ", false),
+    ] {
+        let preset = Preset::relay("wss://a.example").search(false);
+        let preset = preset.options(|options| options.relay_urls.push(second.into()));
+        assert_eq!(preset.open("memory:").await.is_err(), is_refused, "{second}");
+    }
+}

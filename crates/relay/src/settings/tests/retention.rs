@@ -102,6 +102,18 @@ fn relay_28_only_a_rule_that_names_a_lasting_kind_removes_it() {
 }
 
 #[test]
+fn relay_28_a_rule_without_kinds_removes_the_neighbours_of_the_lasting_kinds() {
+    let month = settings(|all| all.retention.rules = vec![keep(Some(30), &[], None)]);
+    for kind in [442, 444, 7373, 7377, 9320, 9322, 9999, 40_000] {
+        assert_eq!(
+            retention(&month, &event(2, kind, 99 * DAY, &[])),
+            RetentionDecision::Outdated { rule: 0, days: 30 },
+            "{kind}"
+        );
+    }
+}
+
+#[test]
 fn relay_28_a_group_needs_only_the_contact_lists_that_it_reads() {
     let mut settings = settings(|rules| {
         rules.groups = vec![circle(1)];

@@ -123,6 +123,68 @@ fn relay_220_a_group_that_may_only_write_gains_no_other_right() {
 }
 
 #[test]
+fn relay_220_a_group_trusts_the_keys_that_it_names_and_their_follows_only_on_request() {
+    for trust_follows in [false, true] {
+        let mut friends = settings(|rules| {
+            rules.lists.only_allowed = true;
+            rules.lists.authors.denied = keys(&[4]);
+            rules.groups = vec![Group {
+                authors: keys(&[3]),
+                trust_follows,
+                ..circle(1)
+            }];
+        });
+        friends.follow(&[event(1, 3, 0, &[2, 4])]);
+
+        let people = [1, 2, 3, 4, 5];
+        assert_eq!(
+            writers(&friends, people),
+            [true, true, true, trust_follows, false]
+        );
+        assert_eq!(
+            people.map(|person| friends.is_member(&key(person))),
+            [true, trust_follows, true, trust_follows, false]
+        );
+    }
+}
+
+#[test]
+fn relay_220_a_later_group_makes_a_follow_an_allowed_author_only_if_it_allows_its_keys() {
+    for (writes, write_only, expected) in [
+        (Some(true), false, true),
+        (Some(true), true, false),
+        (Some(false), false, false),
+        (None, false, false),
+    ] {
+        let mut friends = settings(|rules| {
+            rules.groups = vec![circle(1), group(&[2], writes)];
+            rules.groups[0].trust_follows = false;
+            rules.groups[1].write_only = write_only;
+        });
+        friends.follow(&[event(1, 3, 0, &[2])]);
+        assert_eq!(friends.is_member(&key(2)), expected, "{writes:?}, {write_only}");
+    }
+}
+
+#[test]
+fn relay_99_zero_stands_for_the_usual_limits_of_strangers_only_if_writers_are_limited() {
+    for (only_allowed, rate, budget, expected) in [
+        (true, 0, 0, (30, 20 << 20)),
+        (true, 7, 0, (7, 20 << 20)),
+        (true, 0, 900, (30, 900)),
+        (false, 0, 0, (0, 0)),
+        (false, 7, 900, (7, 900)),
+    ] {
+        let limited = settings(|rules| {
+            rules.lists.only_allowed = only_allowed;
+            rules.stranger_events_per_minute = rate;
+            rules.stranger_daily_bytes = budget;
+        });
+        assert_eq!((limited.stranger_rate(), limited.stranger_budget()), expected);
+    }
+}
+
+#[test]
 fn relay_220_only_writing_overrides_the_other_setting_of_a_group() {
     for writes in [None, Some(true), Some(false)] {
         let family = settings(|rules| {
