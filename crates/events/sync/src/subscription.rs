@@ -275,7 +275,43 @@ impl State {
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::advance;
+
     use super::*;
+    use crate::refusal::RefusalCause;
+
+    #[tokio::test(start_paused = true)]
+    async fn sync_11_waiting_transfers_get_as_much_time_as_a_change_took() {
+        for is_rate_limited in [false, true] {
+            let mut subscription = Subscription::new(Vec::new());
+            subscription.has_gap = false;
+            subscription.opening_since = Some(Instant::now());
+            advance(Duration::from_secs(3)).await;
+            assert!(!subscription.may_change(false));
+
+            if is_rate_limited {
+                subscription.back_off(&RelayRefusal::own(RefusalCause::Rate, "slow down"));
+            } else {
+                assert!(subscription.finish_opening());
+            }
+            assert!(subscription.may_change(false));
+
+            advance(Duration::from_millis(2_999)).await;
+            assert!(!subscription.may_change(true));
+            advance(Duration::from_millis(1)).await;
+            assert!(subscription.may_change(true));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn sync_11_opening_after_a_gap_delays_no_change() {
+        let mut subscription = Subscription::new(Vec::new());
+        subscription.opening_since = Some(Instant::now());
+        advance(Duration::from_secs(3)).await;
+
+        assert!(subscription.finish_opening());
+        assert!(subscription.may_change(true));
+    }
 
     #[test]
     fn sync_11_only_asking_for_less_ends_a_refusal() {
@@ -291,8 +327,14 @@ mod tests {
             subscription.phase = SubscriptionPhase::Yielding {
                 reason: "blocked: no".into(),
             };
+            subscription.retry.pause();
+            subscription.next_attempt += Duration::from_hours(1);
+            let postponed = subscription.next_attempt;
 
             subscription.change(wanted.clone());
+            assert_eq!(subscription.unopened.len(), wanted.len(), "{wanted:?}");
+            assert_eq!(subscription.retry.taken() == 0, is_ended, "{wanted:?}");
+            assert_eq!(subscription.next_attempt < postponed, is_ended, "{wanted:?}");
             assert_eq!(subscription.refusal().is_none(), is_ended, "{wanted:?}");
             assert_eq!(subscription.is_yielding(), !is_ended, "{wanted:?}");
         }

@@ -307,10 +307,13 @@ async fn relay_251_a_deletion_reaches_a_mention_that_arrives_later_by_another_wa
     let source = source().await;
     let regret = mention(1, 1);
     let deletion = sign(1, 5, &[vec!["e", &regret.id().to_string()]], "");
+    let reaction = mention(2, 7);
+    let second_deletion = sign(2, 5, &[vec!["e", &reaction.id().to_string()]], "");
     source
         .store(&[
             sign(OWNER, 10_002, &[vec!["r", &url(&source)]], ""),
             deletion.clone(),
+            second_deletion.clone(),
         ])
         .await;
 
@@ -320,6 +323,11 @@ async fn relay_251_a_deletion_reaches_a_mention_that_arrives_later_by_another_wa
     assert!(!has(&relay, &deletion).await && accepts(&relay, &regret).await);
     until(async || has(&relay, &deletion).await).await;
     assert!(!has(&relay, &regret).await);
+
+    // Each further mention causes another request.
+    assert!(!has(&relay, &second_deletion).await && accepts(&relay, &reaction).await);
+    until(async || has(&relay, &second_deletion).await).await;
+    assert!(!has(&relay, &reaction).await);
 }
 
 async fn old_versions(relay: &TestRelay, author: u64) -> usize {

@@ -365,6 +365,26 @@ fn relay_286_the_report_says_that_the_follow_list_is_empty() {
 }
 
 #[test]
+fn relay_286_a_missing_follow_list_is_not_empty_but_one_with_only_the_owner_is() {
+    for has_list in [false, true] {
+        let source = Source::start("");
+        let mut lists = vec![sign(OWNER, 10_002, 100, &[&format!("r {}", source.url())], "")];
+        if has_list {
+            lists.push(sign(OWNER, 3, 100, &[&format!("p {}", key(OWNER))], ""));
+        }
+        import(&source.folder, &lists);
+
+        let done = init(&[]).run(&["sync", "--history", source.url()]);
+        assert_eq!(
+            ["follow list is empty", "wait for the owner's follow list"]
+                .map(|text| done.stdout.contains(text)),
+            [has_list, !has_list],
+            "{done:?}"
+        );
+    }
+}
+
+#[test]
 fn relay_252_the_history_needs_an_owner() {
     let done = Folder::new().run(&["sync", "--history"]);
     assert!(

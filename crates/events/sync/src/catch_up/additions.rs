@@ -76,3 +76,72 @@ impl Synchronisation<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use esker_nostr::Filter;
+
+    use super::{CatchUp, Purpose, Task};
+    use crate::Direction;
+
+    fn download() -> Task {
+        Task::new(Filter::default(), Direction::Down)
+    }
+
+    /// A catch-up with a current task, behind which these additions wait.
+    fn busy_with(additions: impl IntoIterator<Item = Task>) -> CatchUp {
+        let mut catch_up = CatchUp::new();
+        catch_up.enqueue(download());
+        for addition in additions {
+            catch_up.enqueue(addition);
+        }
+        catch_up
+    }
+
+    #[test]
+    fn sync_12_only_a_download_of_events_has_a_first_page() {
+        for (task, expected) in [
+            (download(), Some(0)),
+            (Task::new(Filter::default(), Direction::Both), Some(0)),
+            (Task::new(Filter::default(), Direction::Up), None),
+            (download().with_purpose(Purpose::Deletions), None),
+            (download().with(Filter::default().limit(0)), None),
+        ] {
+            assert_eq!(
+                busy_with([task.clone()]).addition_to_serve(),
+                expected,
+                "{task:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn sync_12_first_pages_alternate_with_the_current_task() {
+        let mut catch_up = busy_with([download(), download()]);
+        for expected in [Some(1), None, Some(0), None, None] {
+            assert_eq!(catch_up.addition_to_serve(), expected);
+            if let Some(index) = expected {
+                catch_up.tasks[index].is_new_addition = false;
+            }
+        }
+    }
+
+    #[test]
+    fn sync_12_no_first_page_goes_ahead_of_a_failing_task() {
+        let mut catch_up = busy_with([download()]);
+        catch_up.attempts.pause();
+        assert_eq!(catch_up.addition_to_serve(), None);
+
+        catch_up.attempts.reset();
+        assert_eq!(catch_up.addition_to_serve(), Some(0));
+    }
+
+    #[test]
+    fn sync_12_an_addition_that_has_begun_has_no_first_page_when_it_waits_again() {
+        let mut catch_up = busy_with([]);
+        assert_eq!(catch_up.addition_to_serve(), None);
+
+        catch_up.tasks.push(download());
+        assert_eq!(catch_up.addition_to_serve(), None);
+    }
+}
