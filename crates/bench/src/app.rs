@@ -9,7 +9,7 @@ use std::{
     convert::Infallible,
     process,
     sync::{
-        Arc,
+        Arc, LazyLock,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
@@ -42,8 +42,8 @@ the user follows, and then their profiles, the reactions to their notes, and the
 The relay of --url and the store of --store must have the corpus already, and keep the notes that are written. Without \
 both, the corpus is imported into a new store.
 
-With --community, the store of --store stays closed afterwards, and its only reader is a key that anyone can \
-derive. Name a store that has no other use.")]
+With --community, the store of --store stays closed afterwards, so name \
+a store that has no other use.")]
 pub(crate) struct AppArgs {
     #[command(flatten)]
     target: Target,
@@ -80,8 +80,11 @@ pub(crate) struct AppArgs {
 
 /// The number of different users. They are used round-robin.
 const USERS: usize = 1_500;
+const NOTE_AUTHORS: u64 = 1_000;
 /// The seed of the first author of new notes. No corpus uses seeds near it.
 const FIRST_WRITER_SEED: u64 = u64::MAX / 2;
+/// The key that authenticates. It is random, because a community's store remembers it as a reader (RELAY-231).
+static MEMBER: LazyLock<Keys> = LazyLock::new(Keys::generate);
 
 /// The totals of the first screens of one connection, or of all.
 #[derive(Default)]
@@ -120,9 +123,7 @@ impl ConnectionSettings {
                 .send(&[br#"["REQ","first",{"ids":[],"kinds":[1059]}]"#])
                 .await?;
             socket.answer("answer").await?;
-            socket
-                .authenticate(&self.url, &Keys::from_seed(FIRST_WRITER_SEED))
-                .await?;
+            socket.authenticate(&self.url, &MEMBER).await?;
         }
         Ok(socket)
     }
@@ -142,16 +143,14 @@ struct AppBench {
     users: Arc<[User]>,
     /// The number of the next screen, which also selects its user.
     next_screen: Arc<AtomicUsize>,
-    note_authors: u64,
+    /// If true, [`MEMBER`] writes all new notes.
+    is_community: bool,
     accepted_notes: AtomicU64,
 }
 
-/// The settings of a community whose only member is the first author of new notes.
+/// The settings of a community whose only member is [`MEMBER`].
 fn community_settings() -> Vec<String> {
-    let member = format!(
-        "policy.allowed_authors={}",
-        Keys::from_seed(FIRST_WRITER_SEED).public()
-    );
+    let member = format!("policy.allowed_authors={}", MEMBER.public());
     let recipe = [
         "policy.writers=allowed",
         "policy.readers=allowed",
@@ -213,7 +212,7 @@ pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<
                 is_browser: args.browser,
                 authenticates: args.auth || args.community,
             },
-            note_authors: if args.community { 1 } else { 1_000 },
+            is_community: args.community,
             pid,
             measurement_time,
             users: Arc::clone(&users),
@@ -382,7 +381,7 @@ impl AppBench {
         loop {
             tokio::select! {
                 _ = ticks.tick() => {
-                    let author = Keys::from_seed(FIRST_WRITER_SEED + fastrand::u64(..self.note_authors));
+                    let author = if self.is_community { MEMBER.clone() } else { Keys::from_seed(FIRST_WRITER_SEED + fastrand::u64(..NOTE_AUTHORS)) };
                     let text = fastrand::u64(..);
                     let note = author.sign::<&str>(1, Clock::system().now(), &[], &format!("note {text}"));
                     socket.send(&[b"[\"EVENT\",", note.json(), b"]"]).await?;
