@@ -69,6 +69,7 @@ pub(crate) struct Jobs {
 
 /// A job with the state that only the engine sees.
 #[derive(Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Row {
     pub(crate) job: Job,
     /// The token of the current claim, which tells it from earlier claims of the same job.

@@ -234,11 +234,11 @@ mod tests {
             stream.publish("x").await.unwrap();
             Instant::now()
         };
-        let (received, began) = tokio::join!(next_event(&mut receiver), outage);
+        let (outcome, began) = tokio::join!(next_event(&mut receiver), outage);
         let waited = began.elapsed();
         simulate(None);
 
-        let error = received.unwrap_err().to_string();
+        let error = outcome.unwrap_err().to_string();
         assert_eq!(error, "the stream could not be read for 30 s");
         // The pause between two reads is at most five seconds.
         assert!((30..=35).contains(&waited.as_secs()), "{waited:?}");
