@@ -7,7 +7,7 @@
 //! `a`. So `c` is delayed until the handler has asked for `a`. The delay has a limit, because a future such as a
 //! heartbeat loop never ends. When the limit expires, the step still counts as missed.
 //!
-//! The sequencer asks [`ReplayProgress::delay`] before each permit. Without [`OtherWork`], no permit is delayed.
+//! The sequencer calls [`ReplayProgress::continue_wait`] before each permit. Without [`OtherWork`], no permit is delayed.
 
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use super::{
     rank::Rank,
     unreached::{MissedStep, Unreached},
 };
+use crate::{CHANGE_NOTE, Step};
 
 const SHORT_LIMIT: Duration = Duration::from_secs(1);
 const MEDIUM_LIMIT: Duration = Duration::from_secs(10);
@@ -59,7 +60,7 @@ enum WaitReason {
     NewStep,
 }
 
-/// The progress of one replay.
+/// Tracks the saved steps that one replay has not reached, and its waits for them.
 #[derive(Debug, Default)]
 pub(crate) struct ReplayProgress {
     pub(crate) unreached: Unreached,
@@ -67,6 +68,8 @@ pub(crate) struct ReplayProgress {
     pub(crate) has_saved_warning: bool,
     pub(crate) probe: Probe,
     pub(crate) timeout_at: Option<Instant>,
+    /// The order of the last step that earlier runs have begun.
+    last_saved_order: Option<i64>,
     /// The start of the current wait. Each permit resets it.
     waiting_since: Option<Instant>,
     /// The reasons whose waits have reached their limits. A run waits for each only once.
@@ -74,8 +77,42 @@ pub(crate) struct ReplayProgress {
 }
 
 impl ReplayProgress {
-    /// Returns the pause after which the sequencer should ask again, or `None` if it may give the permit now.
-    pub(super) fn delay(&mut self, rank: Rank, work: OtherWork) -> Option<Duration> {
+    /// Takes the steps that earlier runs have saved.
+    pub(super) fn expect_saved_steps(&mut self, steps: &[Step]) {
+        self.last_saved_order = steps.iter().filter_map(|step| step.begin_order).max();
+        self.unreached.load(steps);
+        self.has_saved_warning = steps.iter().any(|step| step.name == CHANGE_NOTE);
+    }
+
+    /// Notes that the handler has asked for a step.
+    pub(super) fn note_reached(&mut self, name: &str) {
+        self.unreached.reach(name);
+        // The worker's other runs may need to know that this code has the step: see `ask_to_wait`.
+        self.probe.note_reach(name);
+    }
+
+    /// Notes that the handler gets a value. It may win a race, so earlier waits without a value need not be reached.
+    pub(super) fn note_returned_value(&mut self, value_order: i64) {
+        self.unreached.pass(value_order);
+    }
+
+    /// Presumes that the unreached results before the step with this order have lost a race. The handler has skipped
+    /// them only if an earlier run began that step.
+    pub(super) fn presume_skipped_results_lost(&mut self, begin_order: i64) {
+        if self.last_saved_order.is_some_and(|last| begin_order <= last) {
+            self.unreached.presume_lost_before(begin_order);
+        }
+    }
+
+    pub(super) fn has_unreached_step_before(&self, rank: Rank) -> bool {
+        self.unreached
+            .first_order()
+            .is_some_and(|order| Rank::Recorded(order) < rank)
+    }
+
+    /// Begins or continues the wait before a permit, and returns its next pause. Returns `None` if the sequencer may
+    /// give the permit now.
+    pub(super) fn continue_wait(&mut self, rank: Rank, work: OtherWork) -> Option<Duration> {
         let reason = self
             .reason_to_wait(rank)
             .filter(|reason| !self.expired.contains(reason))?;

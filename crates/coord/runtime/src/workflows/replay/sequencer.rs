@@ -17,6 +17,12 @@
 //!
 //! A step's *work* is the closure that computes its value. [`OtherWork`] is whatever else the handler awaits. It is *hidden*
 //! if the handler runs in another process.
+//!
+//! In a replay, a branch that awaits other work may ask for its saved step late, so the lowest rank may be absent. Two
+//! records show that, and let the driver wait for the branch:
+//! - [`ExpectedValues`] has the saved values that the handler has not been *given*. They only justify a short wait.
+//! - [`ReplayProgress`] has the saved steps that the handler has not *asked for*. Skipping those looks like changed code,
+//!   so they can justify a long wait. The sequencer only reports to it what the handler does.
 
 mod call;
 mod driver;
@@ -35,7 +41,7 @@ use super::{
     catch_up::{OtherWork, ReplayProgress},
     rank::Rank,
 };
-use crate::{CHANGE_NOTE, Name, Step};
+use crate::{Name, Step};
 
 pub(crate) use self::{
     call::Call,
@@ -83,6 +89,36 @@ struct PermitRequest {
     will_fail: bool,
 }
 
+/// The orders of the values that earlier runs have returned to the handler, and this one has not.
+#[derive(Debug, Default)]
+struct ExpectedValues(BTreeSet<i64>);
+
+impl ExpectedValues {
+    fn of(steps: &[Step]) -> Self {
+        Self(steps.iter().filter_map(|step| step.answer_order).collect())
+    }
+
+    fn first_rank(&self) -> Option<Rank> {
+        self.0.first().copied().map(Rank::Recorded)
+    }
+
+    /// Returns `true` if a permit at this rank would skip a value that an earlier run got first.
+    fn would_be_skipped_by(&self, rank: Rank) -> bool {
+        !rank.is_decision() && self.first_rank().is_some_and(|first| first < rank)
+    }
+
+    /// Stops expecting the values up to the rank of a permit, whether or not the handler has asked for them.
+    fn forget_up_to(&mut self, rank: Rank) {
+        while !rank.is_decision() && self.first_rank().is_some_and(|first| first <= rank) {
+            self.0.pop_first();
+        }
+    }
+
+    fn forget_all(&mut self) {
+        self.0.clear();
+    }
+}
+
 /// The state that the calls of one run share with its driver.
 #[derive(Debug, Default)]
 struct Calls {
@@ -95,11 +131,7 @@ struct Calls {
     handler_polls: u64,
     /// The number of changes to `entries`. The driver compares it to learn whether any call has made progress.
     changes: u64,
-    /// The [`Step::answer_order`]s of the values that earlier runs have returned to the handler, and this one has not.
-    expected_orders: BTreeSet<i64>,
-    /// The order of the last step that earlier runs have begun.
-    last_saved_order: Option<i64>,
-    /// Tracks the saved steps that the handler has not reached, which may show that its code has changed.
+    expected_values: ExpectedValues,
     progress: ReplayProgress,
     /// The waker of the task that runs the handler. The driver sets it after the first call.
     task_waker: Option<Waker>,
@@ -123,8 +155,7 @@ impl Calls {
     /// call, a patch goes first, because its branch may reach the step only after the patch is decided.
     fn next_request(&self) -> Option<PermitRequest> {
         let lowest = self.permit_requests().min()?;
-        let unreached = self.progress.unreached.first_order();
-        if unreached.is_some_and(|order| Rank::Recorded(order) < lowest.rank) {
+        if self.progress.has_unreached_step_before(lowest.rank) {
             return self
                 .permit_requests()
                 .find(|call| call.rank == Rank::Patch)
@@ -150,26 +181,20 @@ impl Calls {
         })
     }
 
-    /// Returns `true` if a permit at this rank would skip a value that an earlier run got first.
-    fn would_skip_value(&self, rank: Rank) -> bool {
-        let first = self.expected_orders.first();
-        !rank.is_decision() && first.is_some_and(|first| Rank::Recorded(*first) < rank)
+    /// The number of calls that hold a clone of this waker.
+    fn count_holders(&self, waker: &Waker) -> usize {
+        self.entries
+            .values()
+            .filter(|entry| entry.waker.holds(waker))
+            .count()
     }
 
     /// Gives a call its permit, by making it busy and waking it. A permit for `Rank::Start` goes to all calls that want
     /// to start, so that their work runs concurrently.
-    fn give_permit(&mut self, rank: Rank, id: u64, work: OtherWork) {
-        self.progress.note_permit(rank, work);
-
-        // Stop expecting the values up to this rank, whether or not the handler has asked for them.
-        while !rank.is_decision()
-            && self
-                .expected_orders
-                .first()
-                .is_some_and(|first| Rank::Recorded(*first) <= rank)
-        {
-            self.expected_orders.pop_first();
-        }
+    fn give_permit(&mut self, request: PermitRequest, other_work: OtherWork) {
+        let PermitRequest { rank, id, .. } = request;
+        self.progress.note_permit(rank, other_work);
+        self.expected_values.forget_up_to(rank);
 
         let starts = CallState::WantsPermit {
             rank: Rank::Start,
@@ -226,35 +251,27 @@ impl Sequencer {
     /// Takes the steps that earlier runs have saved, which this run is expected to reach.
     pub(crate) fn expect_saved_steps(&self, steps: &[Step]) {
         let mut calls = self.calls();
-        calls.expected_orders = steps.iter().filter_map(|step| step.answer_order).collect();
-        calls.last_saved_order = steps.iter().filter_map(|step| step.begin_order).max();
-        calls.progress.unreached.load(steps);
-        calls.progress.has_saved_warning = steps.iter().any(|step| step.name == CHANGE_NOTE);
+        calls.expected_values = ExpectedValues::of(steps);
+        calls.progress.expect_saved_steps(steps);
     }
 
     /// Notes that the handler has asked for a step.
     pub(crate) fn note_reached(&self, name: &str) {
-        let progress = &mut self.calls().progress;
-        progress.unreached.reach(name);
-        // The worker's other runs may need to know that this code has the step: see `wait_for_branch`.
-        progress.probe.note_reach(name);
+        self.calls().progress.note_reached(name);
     }
 
     /// Notes that the handler gets the value of a step with these orders.
     pub(crate) fn note_returned_value(&self, begin_order: Option<i64>, value_order: i64) {
         let mut calls = self.calls();
-        // This value may win a race, so earlier waits without a value need not be reached any more.
-        calls.progress.unreached.pass(value_order);
+        calls.progress.note_returned_value(value_order);
 
-        // If an earlier run began this step, the handler has skipped the unreached results before it. Their branches
-        // have presumably lost a `select!`. That does not hold while a new step wants its permit, because changed code
-        // may have replaced those results with the new step.
+        // If the handler has skipped saved results on its way to this step, their branches have presumably lost a
+        // `select!`. That does not hold while a new step wants its permit: changed code may have replaced them with it.
         let has_new_step = calls.permit_requests().any(|call| call.rank == Rank::NewStep);
-        if let Some(order) = begin_order
-            && begin_order <= calls.last_saved_order
+        if let Some(begin_order) = begin_order
             && !has_new_step
         {
-            calls.progress.unreached.presume_lost_before(order);
+            calls.progress.presume_skipped_results_lost(begin_order);
         }
     }
 

@@ -21,7 +21,7 @@ use esker_db_api::{Instant, sleep};
 use futures_util::{FutureExt as _, task::AtomicWaker};
 use tokio::sync::Semaphore;
 
-use super::{CallState, Calls, PermitRequest, Sequencer};
+use super::{CallState, Calls, Sequencer};
 use crate::{
     BoxFuture, Name,
     workflows::replay::{catch_up::ReplayProgress, probes::Departure},
@@ -77,14 +77,14 @@ pub(crate) enum Suspension {
 }
 
 impl DriverDecision {
-    /// Waits for a branch that may be on its way to a saved step.
+    /// Pauses for a branch that may be on its way to a saved step, unless `progress` refuses that.
     ///
-    /// If the step may belong to a patch that this code lacks, all such jobs would wait in vain and fill the worker. So
-    /// only the worker's probe waits, and the other runs depart.
-    fn wait_for_branch(delay: Duration, progress: &mut ReplayProgress) -> Self {
+    /// It may refuse if the step follows a patch that this worker's code seems to lack. All such jobs would wait in vain
+    /// and fill the worker's slots. So only one run waits, the probe, and the others give their jobs back.
+    fn wait_or_depart(pause: Duration, progress: &mut ReplayProgress) -> Self {
         match progress.ask_to_wait() {
             Some(departure) => Self::Suspend(Suspension::Depart(departure)),
-            None => Self::Wait(Some(delay)),
+            None => Self::Wait(Some(pause)),
         }
     }
 }
@@ -194,9 +194,11 @@ impl<'s> Driver<'s> {
     ///
     /// 1. No call wants a permit or waits for a value, so there is nothing to decide.
     /// 2. An active call holds up the decision. It is tested for a stall, and then awaited.
-    /// 3. A branch with other work may still reach a saved step, and gets time for that.
-    /// 4. No call wants a permit, so the job sleeps.
-    /// 5. The next call gets its permit.
+    /// 3. The next permit would pass a saved step that the handler has not asked for, while it has other work.
+    ///    [`ReplayProgress`] decides whether that branch gets time, and how much: up to a minute.
+    /// 4. The job would sleep, or the permit would skip an expected value. Other work gets `OTHER_WORK_TIMEOUT` first.
+    /// 5. No call wants a permit, so the job sleeps.
+    /// 6. The next call gets its permit.
     fn decide(&mut self, waker: &Waker, clones: usize) -> DriverDecision {
         let sequencer = self.sequencer;
         let mut guard = sequencer.calls();
@@ -217,31 +219,35 @@ impl<'s> Driver<'s> {
             return self.test_for_stall(calls, id);
         }
 
-        // Clones of the handler's waker that no call holds belong to other work. `progress` may then delay the permit.
-        let call_wakers = calls.entries.values().filter(|entry| entry.waker.holds(waker));
-        let has_other_futures = clones > call_wakers.count();
-        let work = sequencer.other_work(has_other_futures);
-        if let Some(delay) = next.and_then(|request| calls.progress.delay(request.rank, work)) {
-            return DriverDecision::wait_for_branch(delay, &mut calls.progress);
+        let has_other_futures = clones > calls.count_holders(waker);
+        let other_work = sequencer.other_work(has_other_futures);
+        if let Some(request) = next
+            && let Some(pause) = calls.progress.continue_wait(request.rank, other_work)
+        {
+            return DriverDecision::wait_or_depart(pause, &mut calls.progress);
         }
 
-        // Even without that delay, it is too early to go on without the other work if the job would sleep, or if the
-        // permit would skip an expected value. Hidden work delays only a permit, and not a sleep.
-        let is_early = next.is_none_or(|request| calls.would_skip_value(request.rank));
-        let has_other_work = has_other_futures || next.is_some() && sequencer.has_hidden_work.load(SeqCst);
-        if is_early && working.is_none() && has_other_work {
+        // Hidden work delays only a permit, and not a sleep.
+        let is_too_early = match next {
+            Some(request) => {
+                calls.expected_values.would_be_skipped_by(request.rank)
+                    && (has_other_futures || sequencer.has_hidden_work.load(SeqCst))
+            }
+            None => has_other_futures,
+        };
+        if is_too_early && working.is_none() {
             match self.continue_other_work_wait(calls.changes) {
-                Some(pause) => return DriverDecision::wait_for_branch(pause, &mut calls.progress),
+                Some(pause) => return DriverDecision::wait_or_depart(pause, &mut calls.progress),
                 // The time is over, so no later call waits for the values that the handler has not asked for.
-                None => calls.expected_orders.clear(),
+                None => calls.expected_values.forget_all(),
             }
         }
 
-        let Some(PermitRequest { rank, id, .. }) = next else {
+        let Some(request) = next else {
             return self.sleep_or_stay_awake(calls, has_other_futures);
         };
         self.stalled_since = None;
-        calls.give_permit(rank, id, work);
+        calls.give_permit(request, other_work);
         DriverDecision::PollAgain
     }
 
