@@ -3,6 +3,9 @@
 //! The stored offset decides whether a batch is done, whatever the handler has returned. After a failure, the
 //! consumer is *narrowed*: it handles the events of that batch one at a time, to isolate the event that fails. The
 //! failure is stored with the consumer, so that another replica can continue from it.
+//!
+//! A replica that has got the lock calls `note_new_lock` and `resume`, and then `next_batch` and `run_batch` in turn. It
+//! loads the stored state before each batch and after it. If a batch has moved the offset, one load serves for both.
 
 use std::time::Duration;
 
@@ -64,14 +67,23 @@ struct LastRead {
     has_failure: bool,
 }
 
+/// Where a replica creates a consumer that the store lacks.
+#[derive(Clone, Copy)]
+enum StartIfMissing {
+    /// Where the options begin a new consumer. This applies until the first load, and again after each new lock.
+    AsNew,
+    /// At the offset that was last read. The stream was deleted under the running consumer, which must notice the
+    /// events that it has missed.
+    AtLastOffset,
+}
+
 /// One replica's view of its consumer's progress.
 pub(super) struct ConsumerProgress<'a> {
     consumer: &'a Consumer,
     stored: LastRead,
-    /// True if `run_batch` has just loaded `stored`, so that `next_batch` need not load it again.
-    is_offset_fresh: bool,
-    /// Decides where `read_or_create` begins a consumer that is missing: at `stored.offset`, or like a new one.
-    has_loaded_under_lock: bool,
+    start_if_missing: StartIfMissing,
+    /// True if the last batch has moved the offset, so that the load after it also serves the next batch.
+    skips_next_load: bool,
     /// The failed attempts at the stored offset.
     failures: i64,
     /// Batches have a single event until the offset reaches this one.
@@ -90,8 +102,8 @@ impl<'a> ConsumerProgress<'a> {
                 is_paused: false,
                 has_failure: false,
             },
-            is_offset_fresh: false,
-            has_loaded_under_lock: false,
+            start_if_missing: StartIfMissing::AsNew,
+            skips_next_load: false,
             failures: 0,
             narrowed_up_to: 0,
             running_batch: None,
@@ -102,9 +114,8 @@ impl<'a> ConsumerProgress<'a> {
         self.stored.version
     }
 
-    /// Notes that this replica has got the lock, so that a consumer that is missing now is created like a new one.
     pub(super) fn note_new_lock(&mut self) {
-        self.has_loaded_under_lock = false;
+        self.start_if_missing = StartIfMissing::AsNew;
     }
 
     /// True if the consumer has another version than this replica (CS-28).
@@ -125,14 +136,11 @@ impl<'a> ConsumerProgress<'a> {
                 return Ok(stored);
             }
 
-            let offset = if self.has_loaded_under_lock {
-                // The stream was deleted under the running consumer, which must notice the events that it has missed.
-                self.stored.offset.min(stream.newest_offset().await?)
-            } else if options.starts_at_newest {
-                stream.newest_offset().await?
-            } else {
+            let offset = match self.start_if_missing {
+                StartIfMissing::AtLastOffset => self.stored.offset.min(stream.newest_offset().await?),
+                StartIfMissing::AsNew if options.starts_at_newest => stream.newest_offset().await?,
                 // Handlers take offset 0 to mean that they get the stream from its start, which is not true after a trim.
-                stream.start_offset().await?
+                StartIfMissing::AsNew => stream.start_offset().await?,
             };
             let version = self.stored.version;
             stream
@@ -144,7 +152,7 @@ impl<'a> ConsumerProgress<'a> {
     /// Reads the stored state, and returns whether the offset or the version has changed.
     pub(super) async fn load(&mut self) -> Result<bool> {
         let stored = self.read_or_create().await?;
-        self.has_loaded_under_lock = true;
+        self.start_if_missing = StartIfMissing::AtLastOffset;
         let has_moved = (stored.offset, stored.version) != (self.stored.offset, self.stored.version);
         // A seek backwards ends the narrowing.
         if stored.offset < self.stored.offset {
@@ -177,7 +185,7 @@ impl<'a> ConsumerProgress<'a> {
     /// A batch that was interrupted counts as failed. On SQLite, its own long transaction may have blocked the
     /// lock's renewal, which only a smaller batch can avoid.
     pub(super) async fn resume(&mut self, handler: &impl BatchHandler) -> Result<()> {
-        self.is_offset_fresh = false;
+        self.skips_next_load = false;
         let has_moved = self.load().await?;
 
         if let Some(mut failure) = self.running_batch.take().filter(|_| !has_moved) {
@@ -191,7 +199,7 @@ impl<'a> ConsumerProgress<'a> {
     /// Reads the events after the stored offset, or returns `None` if there are none for this replica.
     pub(super) async fn next_batch(&mut self) -> Result<Option<EventBatch>> {
         loop {
-            let events = self.next_events().await?;
+            let events = self.load_and_read_events().await?;
             if events.is_empty() {
                 return Ok(None);
             }
@@ -214,9 +222,10 @@ impl<'a> ConsumerProgress<'a> {
         }
     }
 
-    async fn next_events(&mut self) -> Result<Vec<StreamEvent>> {
+    /// Loads the stored state, and reads the events after its offset. Clears a stored failure that no longer applies.
+    async fn load_and_read_events(&mut self) -> Result<Vec<StreamEvent>> {
         let Consumer { stream, options, .. } = self.consumer;
-        if !std::mem::take(&mut self.is_offset_fresh) {
+        if !std::mem::take(&mut self.skips_next_load) {
             self.load().await?;
         }
         if self.stored.is_paused || self.is_shut_out() {
@@ -231,8 +240,9 @@ impl<'a> ConsumerProgress<'a> {
         let after = ReadFrom::After(self.stored.offset);
         let events = stream.engine.read(stream.name.clone(), after, limit).await?;
 
-        // Clear the stored failure if the consumer has moved past it, or if the failing event was trimmed.
-        if self.stored.has_failure && (self.failures == 0 || events.is_empty()) {
+        let is_past_failure = self.failures == 0;
+        // Without any events, the one that failed must have been trimmed.
+        if self.stored.has_failure && (is_past_failure || events.is_empty()) {
             self.failures = 0;
             self.store_failure(None).await;
         }
@@ -280,7 +290,7 @@ impl<'a> ConsumerProgress<'a> {
             (Err(error), Ok(())) => return Err(error),
             (Err(_), Err(_)) => false,
         };
-        self.is_offset_fresh = has_moved;
+        self.skips_next_load = has_moved;
 
         let error = match result {
             Ok(()) if has_moved => return Ok(AfterBatch::Continue),
