@@ -4,7 +4,13 @@
 //! *suspended*, as when the machine sleeps, it does not run, and its timers then fire late and in any order.
 //!
 //! A term has an *end*, at which the holder stops its work, and a later *expiry*, from which another may get the lock or job.
-//! [`Lease::keep`] renews the lease, and [`Lease::during`] keeps the work from running past the end.
+//! [`Lease::renew_until_lost`] renews the lease, and [`Lease::during`] keeps the work from running past the end.
+//!
+//! ```text
+//! request              next renewal                end          expiry
+//!    |---- interval ---->|........ retries ........>|-- margin -->|
+//!    |--------------------------- window ------------------------>|
+//! ```
 //!
 //! Invariants:
 //! - A term counts from the moment of its request, so a slow answer never makes it last longer than in the store.
@@ -28,12 +34,9 @@ use crate::{BoxFuture, Error, Outcome, Result, wakes::change_signal::ChangeRecei
 pub(crate) struct Lease {
     term: Mutex<Term>,
     timing: LeaseTiming,
-    /// The moment of the first renewal. `None` means at once.
-    first_renewal: Option<Instant>,
+    first_renewal: RenewalTime,
     /// Changes when the lease may have been lost, so that it is renewed at once.
     renewal_triggers: Option<ChangeReceiver>,
-    /// Stands in for the timer of the first renewal.
-    shared_timer: Option<SharedTimer>,
 }
 
 #[derive(Clone, Copy)]
@@ -46,12 +49,46 @@ pub(crate) struct LeaseTiming {
     pub(crate) interval: Duration,
 }
 
+/// When a renewal is due.
+#[derive(Clone)]
+enum RenewalTime {
+    AtOnce,
+    At(Instant),
+    /// When this timer of [`FirstRenewals`] fires.
+    OnSharedTimer(SharedTimer),
+}
+
+impl RenewalTime {
+    /// Waits for this time, or for an earlier trigger.
+    async fn wait(self, renewal_triggers: &mut Option<ChangeReceiver>) {
+        let timer = match self {
+            Self::AtOnce => return,
+            Self::At(due) => sleep_until(due).right_future(),
+            Self::OnSharedTimer(shared) => shared.left_future(),
+        };
+        select_biased! {
+            () = pin!(triggered(renewal_triggers).fuse()) => {}
+            () = pin!(timer.fuse()) => {}
+        }
+    }
+}
+
 type SharedTimer = Shared<BoxFuture<'static, ()>>;
 
 /// The timers for first renewals, by their due times. Jobs that were claimed together share one, because a timer for
 /// each job would be much of the cost of a short job.
 #[derive(Default)]
 pub(crate) struct FirstRenewals(Mutex<BTreeMap<Instant, SharedTimer>>);
+
+impl FirstRenewals {
+    fn find_or_add(&self, due: Instant) -> SharedTimer {
+        let mut timers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        timers
+            .entry(due)
+            .or_insert_with(|| sleep_until(due).boxed().shared())
+            .clone()
+    }
+}
 
 /// The time until which a lease lasts. Each renewal begins a new term.
 #[derive(Clone, Copy)]
@@ -65,10 +102,10 @@ struct Term {
 }
 
 impl Term {
-    /// Creates a term that ends `margin` before `expiry`. The margin is cut to a third of the time from `now` to
-    /// `expiry`, so that a short term leaves time to work.
-    fn new(expiry: Instant, now: Instant, margin: Duration) -> Self {
-        let left = expiry.saturating_duration_since(now);
+    /// Creates a term from `start` until `margin` before `expiry`. The margin is cut to a third of the time between
+    /// the two, so that a short term leaves time to work.
+    fn new(start: Instant, expiry: Instant, margin: Duration) -> Self {
+        let left = expiry.saturating_duration_since(start);
         Self {
             end: expiry.checked_sub(margin.min(left / 3)).unwrap_or(expiry),
             expiry,
@@ -86,15 +123,14 @@ impl Lease {
     /// end before the interval.
     pub(crate) fn new(expiry: Instant, timing: LeaseTiming) -> Self {
         Self {
-            term: Mutex::new(Term::new(expiry, Instant::now(), timing.margin)),
+            term: Mutex::new(Term::new(Instant::now(), expiry, timing.margin)),
             timing: LeaseTiming {
                 window: timing.window.min(LONGEST_SLEEP),
                 margin: timing.margin,
                 interval: timing.interval.min(LONGEST_SLEEP),
             },
-            first_renewal: None,
+            first_renewal: RenewalTime::AtOnce,
             renewal_triggers: None,
-            shared_timer: None,
         }
     }
 
@@ -109,7 +145,7 @@ impl Lease {
         let margin = (window / 10).min(Duration::from_secs(1));
         let interval = window / heartbeats;
         Self {
-            first_renewal: Some(requested_at + interval),
+            first_renewal: RenewalTime::At(requested_at + interval),
             ..Self::new(
                 requested_at + window,
                 LeaseTiming {
@@ -123,10 +159,10 @@ impl Lease {
 
     /// Postpones the first renewal until an interval of the current term has passed.
     pub(crate) fn renewed_when_due(self) -> Self {
-        // The time that is left of a full term when its renewal is due.
-        let left_then = self.timing.window.saturating_sub(self.timing.interval);
+        let renewal_to_expiry = self.timing.window.saturating_sub(self.timing.interval);
+        let due = self.term().expiry.checked_sub(renewal_to_expiry);
         Self {
-            first_renewal: self.term().expiry.checked_sub(left_then),
+            first_renewal: due.map_or(RenewalTime::AtOnce, RenewalTime::At),
             ..self
         }
     }
@@ -140,15 +176,13 @@ impl Lease {
     }
 
     /// Shares the timer of the first renewal with other leases.
-    pub(crate) fn timed_by(self, timers: Option<&FirstRenewals>) -> Self {
-        let shared_timer = timers.zip(self.first_renewal).map(|(timers, due)| {
-            let mut timers = timers.0.lock().unwrap_or_else(PoisonError::into_inner);
-            timers
-                .entry(due)
-                .or_insert_with(|| sleep_until(due).boxed().shared())
-                .clone()
-        });
-        Self { shared_timer, ..self }
+    pub(crate) fn with_shared_timer(mut self, timers: Option<&FirstRenewals>) -> Self {
+        if let Some(timers) = timers
+            && let RenewalTime::At(due) = self.first_renewal
+        {
+            self.first_renewal = RenewalTime::OnSharedTimer(timers.find_or_add(due));
+        }
+        self
     }
 
     /// Resolves at the end of the current term.
@@ -166,7 +200,8 @@ impl Lease {
         Instant::now() >= self.term().expiry
     }
 
-    /// Returns `true` while the store may still accept a write, even if the holder has had to stop its work.
+    /// Returns `true` while the store may still accept a write, even if the holder has had to stop its work. This
+    /// counts the window from the store's answer, so it can outlast the expiry, which counts from the request.
     pub(crate) fn may_be_valid(&self) -> bool {
         self.term().answered_at.elapsed() < self.timing.window
     }
@@ -174,7 +209,7 @@ impl Lease {
     /// Runs `work` until the lease ends. `None` means that it has ended. The work is never polled after that, not even if
     /// the process was suspended.
     ///
-    /// This does not wake by itself at the end. [`keep`](Self::keep) does, which must run beside it.
+    /// This does not wake by itself at the end. [`Self::renew_until_lost`] does, which must run beside it.
     pub(crate) async fn during<W: Future>(&self, mut work: Pin<&mut W>) -> Option<W::Output> {
         poll_fn(|cx| {
             if self.has_ended() {
@@ -190,7 +225,7 @@ impl Lease {
     ///
     /// Returns `Ok` when the lock or claim is lost. Returns the last error when the lease ends without a renewal,
     /// even if the store does not answer.
-    pub(crate) async fn keep<F: Future<Output = Result<bool>>>(
+    pub(crate) async fn renew_until_lost<F: Future<Output = Result<bool>>>(
         &self,
         renew: impl Fn() -> F,
         on_retried_error: impl Fn(&Error),
@@ -204,48 +239,46 @@ impl Lease {
         .await
     }
 
-    /// The loop of `keep`: waits until a renewal is due, renews, and begins a new term.
+    /// The loop of `renew_until_lost`: waits until a renewal is due, renews, and begins a new term.
     async fn renew_regularly<F: Future<Output = Result<bool>>>(
         &self,
         renew: impl Fn() -> F,
         on_retried_error: impl Fn(&Error),
     ) -> Result<()> {
-        let mut next_renewal = self.first_renewal;
+        let mut next_renewal = self.first_renewal.clone();
         let mut renewal_triggers = self.renewal_triggers.clone();
-        let mut shared_timer = self.shared_timer.clone();
 
         loop {
-            if let Some(due) = next_renewal {
-                let timer = match shared_timer.take() {
-                    Some(shared) => shared.left_future(),
-                    None => sleep_until(due).right_future(),
-                };
-                select_biased! {
-                    () = pin!(triggered(&mut renewal_triggers).fuse()) => {}
-                    () = pin!(timer.fuse()) => {}
-                }
-            }
+            next_renewal.wait(&mut renewal_triggers).await;
 
-            let now = Instant::now();
-            let Term { end, expiry, .. } = self.term();
-            if now >= expiry {
+            let Some(until) = self.renewal_deadline() else {
                 return Ok(());
-            }
-
-            // Retry until the end of the term. After a suspension that end may have passed, so the renewal gets at
-            // least until `late`, but never beyond the expiry.
-            let late = now + LATE_RENEWAL_TIMEOUT.min(self.timing.interval / 2);
-            let until = end.max(late.min(expiry));
+            };
             let Some(requested_at) = self.renew_with_retries(until, &renew, &on_retried_error).await? else {
                 return Ok(());
             };
             self.set_term(Term::new(
-                requested_at + self.timing.window,
                 requested_at,
+                requested_at + self.timing.window,
                 self.timing.margin,
             ));
-            next_renewal = Some(requested_at + self.timing.interval);
+            next_renewal = RenewalTime::At(requested_at + self.timing.interval);
         }
+    }
+
+    /// Returns the moment until which a renewal that begins now may be retried, or `None` if the lease has expired.
+    ///
+    /// That is the end of the term. After a suspension the end may have passed, so a late renewal still gets a short
+    /// time, but never beyond the expiry.
+    fn renewal_deadline(&self) -> Option<Instant> {
+        let now = Instant::now();
+        let Term { end, expiry, .. } = self.term();
+        if now >= expiry {
+            return None;
+        }
+
+        let late_deadline = now + LATE_RENEWAL_TIMEOUT.min(self.timing.interval / 2);
+        Some(end.max(late_deadline.min(expiry)))
     }
 
     /// Renews once, with retries until `until`. Returns the moment of the request, or `None` if the lock or claim is
@@ -360,7 +393,7 @@ mod tests {
                 None => Either::Right(pending()),
             }
         };
-        let kept = lease.keep(renew, |_| ()).now_or_never();
+        let kept = lease.renew_until_lost(renew, |_| ()).now_or_never();
         (kept.expect("no sleep takes time"), begun.elapsed())
     }
 

@@ -105,7 +105,7 @@ impl Lock {
         let failed = |error: &Error| {
             tracing::warn!(lock = %self.name, error = error.report(), "could not renew a lock; retrying");
         };
-        lease.keep(|| self.renew(ttl), failed).await
+        lease.renew_until_lost(|| self.renew(ttl), failed).await
     }
 
     /// Returns `true` if a third of the ttl may have passed.

@@ -86,7 +86,7 @@ pub(super) async fn run(
         context.options.heartbeats,
     )
     .renewed_early_by(assignment.map(|assignment| assignment.maybe_cancelled.clone()))
-    .timed_by(assignment.map(|assignment| &*assignment.first_renewals));
+    .with_shared_timer(assignment.map(|assignment| &*assignment.first_renewals));
     let job = Attempt::new(handle, lease, context.stopping.clone(), queue);
 
     let outcome = supervise(Arc::clone(&job), handler, context).await;
@@ -262,5 +262,5 @@ async fn renew_claim(attempt: &Attempt) -> Result<()> {
         );
     };
 
-    attempt.lease.keep(renew, failed).await
+    attempt.lease.renew_until_lost(renew, failed).await
 }
