@@ -5,9 +5,9 @@
 //! A reader calls `read`, and then `advance_to` if it got events, or `wait` if it got none. A feed has no task. Each
 //! read and each wait is a shared future that any reader can drive, so a cancelled or frozen reader delays no other.
 //!
-//! The time between two wakes is a *round*. Wakes can be lost, so a round also ends after the safety interval. The
-//! feeds of an engine then ask for their newest offsets at the same moment, so that these calls share a statement. A
-//! stream that has not grown needs no read.
+//! The result of a read is a *page*. The feed caches pages for its slower readers, and numbers two things to tell whether
+//! a page is still valid: its reads, and its *rounds*. A round lasts until the next wake. Wakes can be lost, so it also
+//! ends after the safety interval, with a *safety poll* of the stream's newest offset (`rounds.rs`).
 //!
 //! # Invariants
 //!
@@ -18,37 +18,31 @@
 
 mod pages;
 mod registry;
+mod rounds;
 mod shared_error;
 
 use std::{
     collections::BTreeMap,
-    future::{pending, poll_fn},
     mem,
-    pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
 };
 
-use esker_db_api::{Instant, sleep};
 use futures_util::{
-    FutureExt as _, StreamExt as _,
+    FutureExt as _,
     future::{Shared, WeakShared},
-    select_biased,
 };
 
 use self::{
     pages::{Page, PageCache},
+    rounds::{RoundEnd, RoundTimer},
     shared_error::own_error,
 };
-use crate::{BoxFuture, Error, ReadFrom, Result, Stream, StreamEvent, WakeReceiver, wakes::wait::Woken};
+use crate::{BoxFuture, Error, ReadFrom, Result, Stream, StreamEvent, wakes::wait::Woken};
 
 pub use self::registry::has_subscriptions;
 
 /// The most events in a page (CS-07).
 pub const EVENTS_PER_PAGE: usize = 256;
-
-/// The number of *ticks* in a safety interval. Feeds poll only at ticks, so that their calls coincide.
-const TICKS_PER_INTERVAL: u32 = 5;
 
 /// A read in progress. Its result is in `Arc`s, because each reader that shares the read gets a clone.
 type PageRead = BoxFuture<'static, Result<Arc<Page>, Arc<Error>>>;
@@ -56,9 +50,7 @@ type PageRead = BoxFuture<'static, Result<Arc<Page>, Arc<Error>>>;
 /// The state that the readers of one stream share.
 struct Feed {
     stream: Stream,
-    first_tick: Instant,
-    /// The stream's wakes. Only the future in `FeedState::round_end` polls them.
-    wakes: Arc<Mutex<WakeReceiver>>,
+    round_timer: RoundTimer,
     state: Mutex<FeedState>,
 }
 
@@ -68,25 +60,15 @@ struct FeedState {
     round: u64,
     /// The wait for the end of this round, once a reader has begun it.
     round_end: Option<Shared<BoxFuture<'static, RoundEnd>>>,
-    /// True if this round began because the safety interval passed. If a waiting reader now finds events, their wake
-    /// was lost.
+    /// True if this round began without a wake, and no lost wake has been counted for it yet.
     lacks_wake: bool,
+    /// The number of the latest read.
     reads_begun: u64,
     /// By the offset after which they read.
     running_reads: BTreeMap<i64, WeakShared<PageRead>>,
     pages: PageCache,
+    /// The number of readers at each position. The lowest position decides which pages are still needed.
     readers_by_position: BTreeMap<i64, usize>,
-}
-
-/// The reason why a round has ended.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum RoundEnd {
-    Wake,
-    /// `newest_offset` is `None` if it could not be read.
-    SafetyInterval {
-        newest_offset: Option<i64>,
-    },
-    Closed,
 }
 
 /// One reader's place in the feed of its stream.
@@ -96,9 +78,10 @@ pub(super) struct FeedReader {
     position: i64,
     /// The round in which this reader has joined or last stopped waiting. Empty pages of earlier rounds are stale for
     /// it.
-    round: u64,
-    /// The number of reads that began before this reader joined or restarted. It takes no events from their pages.
-    earlier_reads: u64,
+    seen_round: u64,
+    /// The number of the last read that began before this reader joined or restarted. It takes events only from later
+    /// reads.
+    last_stale_read: u64,
     /// True from the end of a wait until the reader advances. It serves only to count lost wakes.
     has_waited: bool,
 }
@@ -113,16 +96,16 @@ impl FeedReader {
         };
 
         let mut state = lock(&feed.state);
-        *state.readers_by_position.entry(0).or_default() += 1;
-        let round = state.round;
-        let earlier_reads = state.reads_begun;
+        state.add_reader_at(0);
+        let seen_round = state.round;
+        let last_stale_read = state.reads_begun;
         drop(state);
 
         Ok(Self {
             feed,
             position: 0,
-            round,
-            earlier_reads,
+            seen_round,
+            last_stale_read,
             has_waited: false,
         })
     }
@@ -133,16 +116,15 @@ impl FeedReader {
 
     /// Moves to an arbitrary offset. The events then come only from reads that begin after this call.
     pub(super) fn restart_after(&mut self, offset: i64) {
-        self.earlier_reads = lock(&self.feed.state).reads_begun;
+        self.last_stale_read = lock(&self.feed.state).reads_begun;
         self.move_to(offset);
     }
 
     /// Moves forward to the offset of an event that this reader has read.
     pub(super) fn advance_to(&mut self, offset: i64) {
         self.move_to(offset);
-        // Events that turn up after the safety interval have lost their wake. Count that at most once per round.
-        if mem::take(&mut self.has_waited) && mem::take(&mut lock(&self.feed.state).lacks_wake) {
-            self.feed.stream.engine.note_lost_wake();
+        if mem::take(&mut self.has_waited) {
+            self.feed.count_lost_wake_if_any();
         }
     }
 
@@ -156,7 +138,7 @@ impl FeedReader {
                 if let Some(events) = cached {
                     return Ok(events);
                 }
-                self.feed.join_read(&mut state, self.position)
+                self.feed.join_or_begin_read(&mut state, self.position)
             };
 
             // A read that was already running may be too old for this reader. The loop then begins another.
@@ -180,14 +162,14 @@ impl FeedReader {
         loop {
             let round_end = {
                 let mut state = lock(&self.feed.state);
-                if state.round > self.round {
-                    self.round = state.round;
+                if state.round > self.seen_round {
+                    self.seen_round = state.round;
                     self.has_waited = true;
                     return Woken::ReadAgain;
                 }
                 let round_end = state
                     .round_end
-                    .get_or_insert_with(|| self.feed.wait_for_round_end().shared());
+                    .get_or_insert_with(|| self.feed.round_timer.start(&self.feed.stream).shared());
                 round_end.clone()
             };
 
@@ -198,7 +180,7 @@ impl FeedReader {
 
             // The first reader that gets here begins the next round.
             let mut state = lock(&self.feed.state);
-            if state.round == self.round {
+            if state.round == self.seen_round {
                 state.begin_round(end);
             }
         }
@@ -212,37 +194,37 @@ impl FeedReader {
             return None;
         }
         if page.events.is_empty() {
-            return (page.round >= self.round).then(Vec::new);
+            return (page.round >= self.seen_round).then(Vec::new);
         }
 
         let passed = page.events.partition_point(|event| event.offset <= self.position);
         let unread = &page.events[passed..];
-        (page.number > self.earlier_reads && !unread.is_empty()).then(|| unread.to_vec())
+        (page.read_number > self.last_stale_read && !unread.is_empty()).then(|| unread.to_vec())
     }
 
     fn move_to(&mut self, position: i64) {
         let mut state = lock(&self.feed.state);
-        *state.readers_by_position.entry(position).or_default() += 1;
-        state.leave(mem::replace(&mut self.position, position));
+        state.add_reader_at(position);
+        state.remove_reader_at(mem::replace(&mut self.position, position));
     }
 }
 
 impl Drop for FeedReader {
     fn drop(&mut self) {
-        lock(&self.feed.state).leave(self.position);
+        lock(&self.feed.state).remove_reader_at(self.position);
     }
 }
 
 impl Feed {
     /// Returns the running read after this offset, or begins one. It is dropped with its last reader.
-    fn join_read(self: &Arc<Self>, state: &mut FeedState, after: i64) -> Shared<PageRead> {
+    fn join_or_begin_read(self: &Arc<Self>, state: &mut FeedState, after: i64) -> Shared<PageRead> {
         if let Some(read) = state.running_reads.get(&after).and_then(WeakShared::upgrade) {
             return read;
         }
 
         state.reads_begun += 1;
         let feed = Arc::clone(self);
-        let number = state.reads_begun;
+        let read_number = state.reads_begun;
         let round = state.round;
         let read = async move {
             let events = read_page(&feed.stream, after).await;
@@ -251,7 +233,7 @@ impl Feed {
 
             let events = events?;
             let page = Arc::new(Page {
-                number,
+                read_number,
                 round,
                 after,
                 payload_bytes: events.iter().map(|event| event.payload.as_bytes().len()).sum(),
@@ -268,26 +250,12 @@ impl Feed {
         read
     }
 
-    /// Returns a future that ends with the next wake, the safety interval, or the end of the wakes.
-    fn wait_for_round_end(&self) -> BoxFuture<'static, RoundEnd> {
-        let wakes = Arc::clone(&self.wakes);
-        let Stream { engine, name, .. } = self.stream.clone();
-        let tick =
-            (engine.safety_interval()).map(|interval| sleep(until_last_tick(self.first_tick, interval)));
-        let safety = async move {
-            let Some(tick) = tick else { return pending().await };
-            tick.await;
-            engine.newest_offset(name).await.ok()
-        };
-        Box::pin(async move {
-            select_biased! {
-                wake = poll_fn(|cx| lock(&wakes).poll_next_unpin(cx)).fuse() => match wake {
-                    Some(_) => RoundEnd::Wake,
-                    None => RoundEnd::Closed,
-                },
-                newest_offset = pin!(safety.fuse()) => RoundEnd::SafetyInterval { newest_offset },
-            }
-        })
+    /// Called when a reader has waited and then found events. If no wake began the round, theirs was lost. That counts at
+    /// most once per round.
+    fn count_lost_wake_if_any(&self) {
+        if mem::take(&mut lock(&self.state).lacks_wake) {
+            self.stream.engine.note_lost_wake();
+        }
     }
 }
 
@@ -305,8 +273,12 @@ impl FeedState {
         }
     }
 
-    /// Removes a reader from a position, and drops what no reader needs any more.
-    fn leave(&mut self, position: i64) {
+    fn add_reader_at(&mut self, position: i64) {
+        *self.readers_by_position.entry(position).or_default() += 1;
+    }
+
+    /// Also drops the read and the pages that no reader needs any more.
+    fn remove_reader_at(&mut self, position: i64) {
         let readers = self
             .readers_by_position
             .get_mut(&position)
@@ -334,14 +306,6 @@ async fn read_page(stream: &Stream, after: i64) -> Result<Vec<StreamEvent>> {
         .engine
         .read(name, ReadFrom::After(after), EVENTS_PER_PAGE)
         .await
-}
-
-/// Returns the time until the last tick within a safety interval from now.
-fn until_last_tick(first_tick: Instant, interval: Duration) -> Duration {
-    let period = (interval / TICKS_PER_INTERVAL).as_nanos().max(1);
-    interval.saturating_sub(Duration::from_nanos_u128(
-        first_tick.elapsed().as_nanos() % period,
-    ))
 }
 
 /// Ignores poisoning, because no change of the state can be left half done.

@@ -11,7 +11,7 @@ const MAX_KEPT_EVENTS: usize = 4 * EVENTS_PER_PAGE;
 /// The result of one read.
 pub(super) struct Page {
     /// Counts the feed's reads from 1.
-    pub(super) number: u64,
+    pub(super) read_number: u64,
     /// The round in which the read began.
     pub(super) round: u64,
     /// The offset after which it has read.

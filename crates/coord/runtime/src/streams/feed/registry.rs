@@ -8,7 +8,7 @@ use std::{
 
 use esker_db_api::Instant;
 
-use super::{Feed, lock};
+use super::{Feed, lock, rounds::RoundTimer};
 use crate::{Name, Stream, WakeReceiver};
 
 /// The feeds that have readers, by the address of their engine. A feed keeps its engine alive, so the address is unique.
@@ -47,8 +47,7 @@ impl Feed {
         known.upgrade().unwrap_or_else(|| {
             let feed = Arc::new(Self {
                 stream: stream.clone(),
-                first_tick: feeds.first_tick,
-                wakes: Arc::new(Mutex::new(wakes)),
+                round_timer: RoundTimer::new(feeds.first_tick, wakes),
                 state: Mutex::default(),
             });
             *known = Arc::downgrade(&feed);
