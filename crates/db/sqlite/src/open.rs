@@ -1,8 +1,14 @@
 //! Opens the file: the checks before it, its settings and its migration.
 //!
-//! SQLite notices neither a missing log nor a log from another moment, so an open examines the mark and the stamp
-//! (`pairing.rs`). It also looks for [`RestoreEvidence`]: a sign that the file has lost commits. The store's counters
-//! then jump (`history.rs`). The *note* is a small file beside the store, which records how far they have come.
+//! SQLite notices neither a missing log nor a log from another moment, so an open checks for both (`pairing.rs`):
+//!
+//! - A file with the mark has lost commits if its log is missing. SQLite removes the mark in a complete checkpoint, which
+//!   takes a new commit if the file has all earlier ones. A backup has a mark of another length, which needs no log.
+//! - A log whose stamps do not continue the file's stamp is refused. For that test to work, a log must end with a stamp
+//!   before it is checkpointed and removed. After a crash it may not, so an open adds the stamp, or else keeps the log.
+//!
+//! An open also looks for [`RestoreEvidence`]: a sign that the file has lost commits. The store's counters then jump
+//! (`history.rs`). The *note* is a small file beside the store, which records how far they have come.
 //!
 //! [`open`] first checks what it can without a connection. For a writable handle, [`Opener::try_prepare`] has the further
 //! steps. A read-only handle only warns of lost commits, and leaves the evidence for the next writer.
@@ -59,8 +65,8 @@ pub(crate) fn open(
     path_check::check(&path)?;
     filesystem::check(&path)?;
     refuse_other_name(&path, options)?;
-    let log = LogState::of(&path);
-    pairing::check_log(&path, log)?;
+    let initial_log = LogState::of(&path);
+    pairing::check_log(&path, initial_log)?;
 
     let mut opener = Opener {
         location: FileLocation {
@@ -71,8 +77,8 @@ pub(crate) fn open(
         options,
         schemas,
         counters,
-        log,
-        evidence: None,
+        initial_log,
+        restore_evidence: None,
     };
     let writer = if options.read_only {
         opener.open_read_only()
@@ -102,9 +108,9 @@ struct Opener<'o> {
     counters: &'o Arc<Counters>,
     /// The state before the first connection, which changes it. A log is *abandoned* if no process has the store open,
     /// as after a crash or in a copy.
-    log: LogState,
+    initial_log: LogState,
     /// It outlives a retry, because a failed attempt may already have removed its traces from the file.
-    evidence: Option<RestoreEvidence>,
+    restore_evidence: Option<RestoreEvidence>,
 }
 
 impl Opener<'_> {
@@ -165,25 +171,33 @@ impl Opener<'_> {
         }
 
         // The later steps remove the evidence from the file.
-        self.evidence = self.find_evidence(conn)?.or(self.evidence);
+        self.restore_evidence = self.find_restore_evidence(conn)?.or(self.restore_evidence);
 
         // If the process that abandoned the log failed to flush it, the system's cache has frames that the disk lacks.
-        // No commit may follow those frames, so a checkpoint copies them first. On a system that does not list file
-        // locks, a log that seems in use may be abandoned too.
-        if self.log == LogState::Abandoned || self.log == LogState::InUse && !lock_holders::ARE_KNOWN {
+        // No commit may follow those frames, so a checkpoint copies them first.
+        if self.log_may_be_abandoned() {
             checkpoint::try_copy(conn, path)?;
         }
 
         configure(conn, path, self.options)?;
         schema::migrate(conn, path, self.options.adopt, all_schemas)?;
-        history::jump_if_restored(conn, path, self.evidence)?;
-        self.stamp_if_needed(conn)
+        history::jump_if_restored(conn, path, self.restore_evidence)?;
+        if self.needs_new_stamp(conn) {
+            stamp_and_checkpoint(conn, path)?;
+        }
+        Ok(())
+    }
+
+    /// On a system that does not list file locks, a log that seems in use may be abandoned too.
+    fn log_may_be_abandoned(&self) -> bool {
+        self.initial_log == LogState::Abandoned
+            || self.initial_log == LogState::InUse && !lock_holders::ARE_KNOWN
     }
 
     /// A missing log is an error, unless the options accept it.
-    fn find_evidence(&self, conn: &Connection) -> Result<Option<RestoreEvidence>, Error> {
+    fn find_restore_evidence(&self, conn: &Connection) -> Result<Option<RestoreEvidence>, Error> {
         let path = &self.location.path;
-        Ok(if pairing::lacks_log(conn, path, self.log)? {
+        Ok(if pairing::lacks_log(conn, path, self.initial_log)? {
             if !self.options.accept_missing_log {
                 return Err(Error::MissingLog(path.clone()));
             }
@@ -191,11 +205,9 @@ impl Opener<'_> {
             Some(RestoreEvidence::MissingLog)
         } else if self.has_damaged_log(conn) {
             Some(RestoreEvidence::DamagedLog)
-        } else if history::has_table(conn)? && !has_wal_mode(conn)? {
-            // The file has Esker's tables but is not in WAL mode, like a copy from `VACUUM INTO` or `.dump`.
+        } else if is_store_without_wal_mode(conn)? {
             Some(RestoreEvidence::Copy)
-        } else if mark::is_of_backup(size(path)) && matches!(epoch::read(conn), Ok(None)) {
-            // A backup has a mark of its own length. It chooses its epoch at its first write, so this one is unchanged.
+        } else if is_unwritten_backup(conn, path) {
             Some(RestoreEvidence::Backup)
         } else {
             None
@@ -203,23 +215,15 @@ impl Opener<'_> {
     }
 
     fn has_damaged_log(&self, conn: &Connection) -> bool {
-        self.log == LogState::Abandoned && damaged_log::has_lost_commits(conn, &self.location.path)
+        self.initial_log == LogState::Abandoned && damaged_log::has_lost_commits(conn, &self.location.path)
     }
 
-    /// Gives a new stamp to a file that was restored, or whose abandoned log does not end with a stamp. The checkpoint
-    /// after it also removes any mark, unless a reader keeps it from completing.
-    fn stamp_if_needed(&self, conn: &Connection) -> Result<(), Error> {
+    /// Returns `true` if an abandoned log does not end with a stamp, or if the file was restored. A backup's mark counts
+    /// even without other evidence, because it stays until a checkpoint completes.
+    fn needs_new_stamp(&self, conn: &Connection) -> bool {
         let path = &self.location.path;
-        let lacks_stamp = self.log == LogState::Abandoned && pairing::is_stamp_due(conn, path);
-        if !lacks_stamp && self.evidence.is_none() && !mark::is_of_backup(size(path)) {
-            return Ok(());
-        }
-
-        // Errors other than a failed flush are ignored, because the store must also open on a full disk.
-        if let Err(error @ Error::Flush { .. }) = stamp::commit(conn, path) {
-            return Err(error);
-        }
-        checkpoint::try_copy(conn, path)
+        let lacks_final_stamp = self.initial_log == LogState::Abandoned && pairing::is_stamp_due(conn, path);
+        lacks_final_stamp || self.restore_evidence.is_some() || has_backup_mark(path)
     }
 
     /// Keeps the log for the next writer after a failed open. When the last connection closes, SQLite would checkpoint
@@ -229,7 +233,8 @@ impl Opener<'_> {
     /// kept.
     fn keep_log_after_failure(&self, conn: &Connection) {
         let path = &self.location.path;
-        if matches!(pairing::lacks_log(conn, path, self.log), Ok(false)) {
+        let has_real_log = matches!(pairing::lacks_log(conn, path, self.initial_log), Ok(false));
+        if has_real_log {
             pairing::spare_unstamped_log(conn, path);
         }
     }
@@ -259,7 +264,7 @@ impl Opener<'_> {
         let path = &self.location.path;
         refuse_foreign_file(&conn, path, self.options)?;
 
-        self.location.lacks_log = pairing::lacks_log(&conn, path, self.log)?;
+        self.location.lacks_log = pairing::lacks_log(&conn, path, self.initial_log)?;
         if self.location.lacks_log {
             warn_of_missing_log(path);
         } else if self.has_damaged_log(&conn) {
@@ -285,6 +290,29 @@ fn refuse_foreign_file(conn: &Connection, path: &Path, options: &Options) -> Res
             }
             _ => error,
         })
+}
+
+/// Returns `true` for a file that has Esker's tables but is not in WAL mode, like a copy from `VACUUM INTO` or `.dump`.
+fn is_store_without_wal_mode(conn: &Connection) -> Result<bool, Error> {
+    Ok(history::has_table(conn)? && !has_wal_mode(conn)?)
+}
+
+/// A backup chooses its epoch at its first write, so one without an epoch has had none.
+fn is_unwritten_backup(conn: &Connection, path: &Path) -> bool {
+    has_backup_mark(path) && matches!(epoch::read(conn), Ok(None))
+}
+
+fn has_backup_mark(path: &Path) -> bool {
+    mark::is_of_backup(size(path))
+}
+
+/// Commits a new stamp. The checkpoint after it also removes any mark, unless a reader keeps it from completing.
+fn stamp_and_checkpoint(conn: &Connection, path: &Path) -> Result<(), Error> {
+    // Errors other than a failed flush are ignored, because the store must also open on a full disk.
+    if let Err(error @ Error::Flush { .. }) = stamp::commit(conn, path) {
+        return Err(error);
+    }
+    checkpoint::try_copy(conn, path)
 }
 
 fn warn_of_missing_log(path: &Path) {
