@@ -31,7 +31,7 @@ use toml::de::DeTable;
 
 use self::{
     entry::{Entry, of_toml},
-    mappings::{ForeignRelay, Mapping, NOSTR_RS_RELAY, STRFRY},
+    mappings::{ForeignRelay, Mapping, NOSTR_RS_RELAY, STRFRY, SettingDefault},
 };
 use super::{Config, Origin, Problems, Values, checks, file::line_at};
 
@@ -166,18 +166,18 @@ impl Translator<'_> {
     /// address is 127.0.0.1.
     fn add_defaults(&self, entries: &mut Vec<Entry>, is_unknown_relay: bool) {
         let address_setting = self.relay.address_setting;
-        for &(name, value) in self.relay.defaults {
-            if entries.iter().any(|entry| entry.name == name) {
+        for &SettingDefault { setting, value } in self.relay.defaults {
+            if entries.iter().any(|entry| entry.name == setting) {
                 continue;
             }
 
-            let value = if is_unknown_relay && name == address_setting {
+            let value = if is_unknown_relay && setting == address_setting {
                 "127.0.0.1"
             } else {
                 value
             };
             let default = Entry {
-                name: name.to_owned(),
+                name: setting.to_owned(),
                 value: value.parse().unwrap_or_else(|_| value.into()),
                 // No line of the file has this number.
                 line: 0,

@@ -2,7 +2,10 @@
 
 use esker_relay::internal::Url;
 
-use super::{Entry, Origin, PRIVATE_KINDS_KEY, Translator, mappings::STRFRY};
+use super::{
+    Entry, Origin, PRIVATE_KINDS_KEY, Translator,
+    mappings::{AbsenceRemark, KeyAssignment, STRFRY},
+};
 
 /// The ways in which Esker differs from both relays.
 const ALWAYS: [&str; 2] = [
@@ -14,7 +17,7 @@ impl Translator<'_> {
     /// Sets the keys with which clients see what they saw before, and lists what still differs.
     pub(super) fn keep_behaviour(&mut self, entries: &[Entry]) {
         let relay = self.relay;
-        for (key, value) in relay.fixed_keys {
+        for KeyAssignment { key, value } in relay.fixed_keys {
             self.values
                 .set_text(key, value, Origin::Foreign(relay.name), &mut self.differences);
         }
@@ -27,9 +30,9 @@ impl Translator<'_> {
                 .set_text("limits.limit_default", &limit, origin, &mut self.differences);
         }
 
-        for (name, difference) in relay.differences_if_absent {
-            if entries.iter().all(|entry| entry.name != *name) {
-                self.list_file_difference(&format!("without `{name}`, {difference}"));
+        for AbsenceRemark { setting, difference } in relay.differences_if_absent {
+            if entries.iter().all(|entry| entry.name != *setting) {
+                self.list_file_difference(&format!("without `{setting}`, {difference}"));
             }
         }
         for difference in relay.differences.iter().chain(&ALWAYS) {

@@ -2,7 +2,10 @@
 
 use esker_nostr::kind;
 
-use super::{Entry, PRIVATE_KINDS_KEY, Translator, mappings::Mapping};
+use super::{
+    Entry, PRIVATE_KINDS_KEY, Translator,
+    mappings::{KeyAssignment, Mapping, UnitConversion},
+};
 use crate::config::{checks, keys::Kind};
 
 /// The gap between Esker's default ping interval and its default idle timeout.
@@ -14,11 +17,14 @@ impl Translator<'_> {
         let text = entry.text();
         match self.relay.mapping_of(&entry.name) {
             // An empty allow list admits nothing in the other relay, but everything in Esker.
-            Some(Mapping::AllowList {
-                key,
-                if_empty: (closing_key, closing_value),
-            }) if entry.value.is_array() || !text.trim().is_empty() => {
+            Some(Mapping::AllowList { key, if_empty })
+                if entry.value.is_array() || !text.trim().is_empty() =>
+            {
                 if self.set_list(entry, key) == 0 {
+                    let KeyAssignment {
+                        key: closing_key,
+                        value: closing_value,
+                    } = if_empty;
                     self.set(entry, closing_key, closing_value);
                     self.list_difference(
                         entry,
@@ -39,9 +45,9 @@ impl Translator<'_> {
             }
             _ if matches!(&*text, "" | "unset") => {}
             Some(Mapping::Key(key)) => self.set(entry, key, &text),
-            Some(Mapping::Limit(key, factor_thousandths)) => self.set_limit(entry, key, factor_thousandths),
-            Some(Mapping::OptionalLimit(key, factor_thousandths)) if !entry.is_off() => {
-                self.set_limit(entry, key, factor_thousandths);
+            Some(Mapping::Limit(key, conversion)) => self.set_limit(entry, key, conversion),
+            Some(Mapping::OptionalLimit(key, conversion)) if !entry.is_off() => {
+                self.set_limit(entry, key, conversion);
             }
             Some(Mapping::OptionalLimit(key, _)) => self.list_difference(
                 entry,
@@ -137,13 +143,13 @@ impl Translator<'_> {
     }
 
     /// Sets a limit to the nearest value that its key accepts.
-    fn set_limit(&mut self, entry: &Entry, key: &str, factor_thousandths: i64) {
+    fn set_limit(&mut self, entry: &Entry, key: &str, conversion: UnitConversion) {
         let kind = self.values.find(key).map(|(_, found)| found.kind);
         let (Ok(number), Some(Kind::Integer(least, most))) = (entry.text().parse::<i64>(), kind) else {
             return self.list_difference(entry, "is not a whole number, and is left out");
         };
 
-        let wanted = number.saturating_mul(factor_thousandths) / 1_000;
+        let wanted = conversion.apply(number);
         // In `[policy]`, 0 means no limit, so the lower bound there is at least 1.
         let mut limit = wanted.clamp(least.max(key.starts_with("policy.").into()), most);
         if limit != wanted {
