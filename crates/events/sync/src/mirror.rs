@@ -146,9 +146,9 @@ impl Mirror {
 
     /// Sets the earliest start of the next pass, once the catch-up has no task left.
     pub(crate) fn end_catch_up(&mut self, state: &mut State, now: i64) {
-        let pause = PASS_PAUSE_FACTOR * mem::take(&mut state.catch_up.paging_time);
+        let pause = PASS_PAUSE_FACTOR * mem::take(&mut state.catch_up.pass.paging_time);
         // A catch-up of only the recent events does not delay the next pass.
-        if !mem::take(&mut state.catch_up.is_whole_pass) {
+        if !mem::take(&mut state.catch_up.pass.is_whole) {
             return;
         }
 

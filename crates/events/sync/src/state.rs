@@ -39,7 +39,7 @@ impl State {
             filters: Vec::new(),
             peer,
             timing: LoopTiming::new(),
-            catch_up: CatchUp::new(),
+            catch_up: CatchUp::default(),
             is_catching_up: false,
             last_refusal: None,
             subscription: Subscription::new(Vec::new()),

@@ -81,8 +81,8 @@ impl State {
             self.catch_up.postpone_uploads();
             is_blocked = false;
         }
-        let catch_up =
-            (!self.catch_up.is_done() && !is_blocked).then_some((Step::CatchUp, self.catch_up.not_before));
+        let catch_up = (!self.catch_up.is_done() && !is_blocked)
+            .then_some((Step::CatchUp, self.catch_up.retries.not_before));
 
         // Sending and catching up alternate. `now.max` makes all steps that are already due tie, and the first of them
         // in the list wins.

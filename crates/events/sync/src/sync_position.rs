@@ -172,7 +172,7 @@ impl Synchronisation<'_> {
             mirror.next_pass = sync_position.next_pass;
         }
 
-        self.state.catch_up.has_paged = !self.state.catch_up.is_done();
+        self.state.catch_up.pass.has_paged = !self.state.catch_up.is_done();
         Ok(sync_position.position.and_then(|position| position.parse().ok()))
     }
 
@@ -181,7 +181,7 @@ impl Synchronisation<'_> {
         let is_continuous = self.mode.is_continuous();
         // A mirror always needs a position. A one-shot sync needs one only while it has tasks left and has read the
         // relay page by page (`has_paged`), because a new reconciliation skips the finished work anyway.
-        let is_needed = is_continuous || self.state.catch_up.has_paged && !self.state.catch_up.is_done();
+        let is_needed = is_continuous || self.state.catch_up.pass.has_paged && !self.state.catch_up.is_done();
         // If no position is needed but the store has an earlier one, go on to replace or delete it.
         if !self.keeps_position()
             || !self.state.saved.is_loaded

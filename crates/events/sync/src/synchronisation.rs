@@ -249,7 +249,7 @@ impl<'a> Synchronisation<'a> {
             ));
         }
 
-        match &self.state.catch_up.access {
+        match &self.state.catch_up.pass.access {
             RelayAccess::Refused(reason) => Err(Error::Refused(reason.clone())),
             RelayAccess::Unknown | RelayAccess::Served => Ok(()),
         }

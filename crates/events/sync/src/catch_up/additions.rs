@@ -30,7 +30,7 @@ impl CatchUp {
 
         // No addition goes ahead while the current task is failing, because its page would count as progress and reset
         // the back-off.
-        let may_go_ahead = !self.has_served_addition && self.attempts.taken() == 0;
+        let may_go_ahead = !self.has_served_addition && !self.retries.is_failing();
         let index = waiting
             .iter()
             .rposition(|task| may_go_ahead && task.is_new_addition);
@@ -51,10 +51,10 @@ impl Synchronisation<'_> {
         };
 
         // `read_page` works on the current task, so the addition takes that place for one step. The current task's
-        // progress (`work`) is put aside, and so are the events that are already queued for fetching (`handled`). The
+        // progress (`work`) is put aside, and so are the events that are already queued for fetching (`found`). The
         // page must not skip those events, because the current task may be cancelled before it fetches them.
         let work = mem::take(&mut catch_up.work);
-        let handled = mem::take(&mut catch_up.handled);
+        let found = mem::take(&mut catch_up.found);
         catch_up.tasks.push(task.clone());
         // This records a possible gap if the relay may hide the events from a client that cannot authenticate.
         self.check_for_missing_key(&task);
@@ -62,7 +62,7 @@ impl Synchronisation<'_> {
 
         let catch_up = &mut self.state.catch_up;
         catch_up.tasks.pop();
-        catch_up.handled = handled;
+        catch_up.found = found;
         // `successors` has the tasks for the events beyond the page. It is `None` if the page must be read again.
         if let Some(rest) = mem::replace(&mut catch_up.work, work).successors {
             let finished = catch_up.tasks.remove(index);
@@ -90,7 +90,7 @@ mod tests {
 
     /// A catch-up with a current task, behind which these additions wait.
     fn busy_with(additions: impl IntoIterator<Item = Task>) -> CatchUp {
-        let mut catch_up = CatchUp::new();
+        let mut catch_up = CatchUp::default();
         catch_up.enqueue(download());
         for addition in additions {
             catch_up.enqueue(addition);
@@ -129,10 +129,10 @@ mod tests {
     #[test]
     fn sync_12_no_first_page_goes_ahead_of_a_failing_task() {
         let mut catch_up = busy_with([download()]);
-        catch_up.attempts.pause();
+        catch_up.retries.attempts.pause();
         assert_eq!(catch_up.addition_to_serve(), None);
 
-        catch_up.attempts.reset();
+        catch_up.retries.attempts.reset();
         assert_eq!(catch_up.addition_to_serve(), Some(0));
     }
 

@@ -103,8 +103,8 @@ impl Synchronisation<'_> {
         };
         let page = self.request_page(filter, limit, page_use).await?;
 
-        self.state.catch_up.paging_time += began.elapsed().max(PAGE_TIME);
-        self.state.catch_up.has_paged = true;
+        self.state.catch_up.pass.paging_time += began.elapsed().max(PAGE_TIME);
+        self.state.catch_up.pass.has_paged = true;
         self.state.catch_up.limits.recover_page_size();
         let was_exclusive = self.state.catch_up.limits.time_bounds == TimeBounds::Exclusive;
         let bounds = page.time_bounds(task, self.state.catch_up.limits.time_bounds);
@@ -300,7 +300,7 @@ impl Synchronisation<'_> {
             if downloads
                 && !self.options.is_dry_run
                 && filter.matches(&event)
-                && self.state.catch_up.handled.add(id)
+                && self.state.catch_up.found.add(id)
             {
                 self.state.catch_up_made_progress();
                 self.receive(event).await?;
@@ -314,7 +314,7 @@ impl Synchronisation<'_> {
 
         // A relay that serves only withdrawals still refuses what the caller has asked for.
         if !self.is_fetching_extra_withdrawals() {
-            self.state.catch_up.access = RelayAccess::Served;
+            self.state.catch_up.pass.access = RelayAccess::Served;
         }
         self.state
             .catch_up
@@ -326,7 +326,7 @@ impl Synchronisation<'_> {
     /// Counts a malformed event once, however many pages have it. Its hash stands in for its id.
     fn count_invalid(&mut self, json: &[u8]) {
         let digest = <sha2::Sha256 as sha2::Digest>::digest(json);
-        if self.state.catch_up.handled.add(EventId(digest.into())) {
+        if self.state.catch_up.found.add(EventId(digest.into())) {
             self.state.status.figures.received += 1;
             self.state.status.figures.invalid += 1;
         }

@@ -242,7 +242,7 @@ impl Synchronisation<'_> {
         let answer = comparison.local.answer(&*self.store, step).await?;
 
         // A faulty relay could otherwise keep the reconciliation going forever.
-        let is_new = |id| !self.state.catch_up.handled.has(id);
+        let is_new = |id| !self.state.catch_up.found.has(id);
         let is_fruitful = answer.need.iter().chain(&answer.have).copied().any(is_new);
         comparison.fruitless_rounds = if is_fruitful {
             0
@@ -339,7 +339,7 @@ impl Synchronisation<'_> {
         };
         // The answer proves that the relay reconciles, and that it has served at least one request.
         self.state.catch_up.limits.reconciliation = Support::Supported;
-        self.state.catch_up.access = RelayAccess::Served;
+        self.state.catch_up.pass.access = RelayAccess::Served;
 
         let message = hex::decode_all(&message.to_ascii_lowercase());
         message.ok_or_else(|| {

@@ -13,9 +13,10 @@ use super::{
     CatchUp, RelayAccess, Task, TaskProgress,
     paging::PAGE_MAX,
     relay_limits::{DEFAULT_PAGE_SIZE, Support},
+    retries::Retries,
 };
 use crate::{
-    Failure, Seen, Synchronisation,
+    Failure, Synchronisation,
     mode::Mode,
     narrowing::narrow,
     refusal::{RefusalCause, RelayRefusal},
@@ -90,10 +91,10 @@ impl CatchUp {
         }
         *self = Self {
             // A pause that the relay has caused still applies.
-            not_before: self.not_before,
+            retries: Retries::starting_at(self.retries.not_before),
             support_test: self.support_test.renewed(),
             limits,
-            ..Self::new()
+            ..Self::default()
         };
     }
 
@@ -192,7 +193,7 @@ impl Synchronisation<'_> {
         if request.is_reconciliation()
             && refusal.cause == RefusalCause::Rate
             && (refusal.mentions(&["reconciliations"])
-                || self.state.catch_up.rate_backoff.taken() >= ATTEMPTS)
+                || self.state.catch_up.retries.rate_backoff.taken() >= ATTEMPTS)
         {
             refusal.cause = RefusalCause::Permanent;
         }
@@ -203,8 +204,8 @@ impl Synchronisation<'_> {
         }
 
         // Any other refusal uses an attempt. `pause` counts it and returns the back-off's next delay, without waiting.
-        let pause = self.state.catch_up.attempts.pause();
-        let attempts = self.state.catch_up.attempts.taken();
+        let pause = self.state.catch_up.retries.attempts.pause();
+        let attempts = self.state.catch_up.retries.attempts.taken();
         let has_attempts_left = attempts < request.max_attempts();
         if refusal.cause == RefusalCause::Auth && has_attempts_left && self.authenticate().await? {
             return Ok(());
@@ -218,7 +219,7 @@ impl Synchronisation<'_> {
             && has_attempts_left
             && !(refusal.is_notice && attempts > 2)
         {
-            self.state.catch_up.not_before = Instant::now() + pause;
+            self.state.catch_up.retries.not_before = Instant::now() + pause;
             return Ok(());
         }
 
@@ -235,10 +236,10 @@ impl Synchronisation<'_> {
             // The relay allows no request beside a mirror's subscription, so the mirror closes that and polls.
             self.state.yield_subscription(&refusal);
         }
-        self.state.catch_up.not_before = Instant::now()
+        self.state.catch_up.retries.not_before = Instant::now()
             + refusal
                 .wait
-                .unwrap_or_else(|| self.state.catch_up.rate_backoff.pause());
+                .unwrap_or_else(|| self.state.catch_up.retries.rate_backoff.pause());
         self.state.last_refusal = Some(refusal.text);
     }
 
@@ -260,13 +261,13 @@ impl Synchronisation<'_> {
         }
 
         // This call only counts the attempt.
-        self.state.catch_up.attempts.pause();
+        self.state.catch_up.retries.attempts.pause();
         let max_attempts = if is_too_large && request != FailedRequest::Fetch {
             TOO_LARGE_ATTEMPTS
         } else {
             request.max_attempts()
         };
-        if self.state.catch_up.attempts.taken() >= max_attempts {
+        if self.state.catch_up.retries.attempts.taken() >= max_attempts {
             let cause = if is_too_large {
                 RefusalCause::Size
             } else {
@@ -284,15 +285,15 @@ impl Synchronisation<'_> {
     fn give_up(&mut self, task: &Task, request: FailedRequest, refusal: &RelayRefusal) {
         let reconciles = self.state.catch_up.reconciles(task);
 
-        // The events that were found but not transferred are dropped with the task. `handled` keeps a pass from queuing
+        // The events that were found but not transferred are dropped with the task. `found` keeps a pass from queuing
         // an event twice, so it is cleared to let later tasks find them again.
         let work = &self.state.catch_up.work;
         if work.is_fetching() || !work.pending_uploads.is_empty() {
-            self.state.catch_up.handled = Seen::default();
+            self.state.catch_up.forget_found();
         }
 
         let narrowed = narrow(&task.filter, refusal, Some(self.options.clock.now()));
-        let in_a_row = self.state.catch_up.narrowings.count_mut(reconciles);
+        let in_a_row = self.state.catch_up.retries.narrowings_mut(reconciles);
         if let Some(narrowed) =
             narrowed.filter(|_| request != FailedRequest::Fetch && *in_a_row < MAX_NARROWINGS)
         {
@@ -366,8 +367,8 @@ impl Synchronisation<'_> {
                 excerpt(&task.filter.to_string())
             ));
             // If the relay never serves a request, the synchronisation fails.
-            if self.state.catch_up.access != RelayAccess::Served {
-                self.state.catch_up.access =
+            if self.state.catch_up.pass.access != RelayAccess::Served {
+                self.state.catch_up.pass.access =
                     RelayAccess::Refused(format!("the relay refused to send events: {reason}"));
             }
         }

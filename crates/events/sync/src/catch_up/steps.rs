@@ -114,7 +114,7 @@ impl Synchronisation<'_> {
             // The task is finished. Its success ends the series of refusals for the method that it has used.
             if !work.has_failed {
                 let reconciles = self.state.catch_up.reconciles(task);
-                *self.state.catch_up.narrowings.count_mut(reconciles) = 0;
+                *self.state.catch_up.retries.narrowings_mut(reconciles) = 0;
             }
             self.state.replace_task(next);
             Ok(())
@@ -130,7 +130,7 @@ impl Synchronisation<'_> {
             Ok(())
         } else if let Purpose::DeletionLookup { since } = task.purpose {
             // A deletion request that was discarded before its target arrived must be read again.
-            self.state.catch_up.forget_handled();
+            self.state.catch_up.forget_found();
             // The lookup must see the downloads that are still being written.
             self.store_arrived().await?;
             // A request to vanish can be found only by its author.
@@ -195,7 +195,7 @@ impl Synchronisation<'_> {
 
     /// Queues events that only one side has for transfer. A dry run reports them instead.
     pub(super) fn queue_missing(&mut self, direction: Direction, mut ids: Vec<EventId>) -> Result<(), Error> {
-        ids.retain(|id| self.state.catch_up.handled.add(*id));
+        ids.retain(|id| self.state.catch_up.found.add(*id));
         if !ids.is_empty() {
             self.state.catch_up_made_progress();
         }

@@ -148,7 +148,7 @@ impl Client {
     pub(super) fn plan_added_uploads(&mut self, state: &mut State) {
         for FilterAddition { part, origin } in self.checkpoint.cover_uploads(&self.uploads) {
             // The new task must not skip the events that earlier tasks have found.
-            state.catch_up.forget_handled();
+            state.catch_up.forget_found();
             state
                 .catch_up
                 .enqueue(Task::new(part, Direction::Up).serving(&origin));
@@ -160,7 +160,7 @@ impl Client {
     pub(super) fn plan_added_downloads(&mut self, state: &mut State, now: i64) {
         for FilterAddition { part, origin } in self.cover_downloads(state, now).added {
             let lookup = withdrawals::lookup_task(&part, 0);
-            state.catch_up.forget_handled();
+            state.catch_up.forget_found();
             state
                 .catch_up
                 .enqueue(Task::new(part, Direction::Down).serving(&origin));

@@ -26,7 +26,7 @@ impl Synchronisation<'_> {
 
         let status = &mut self.state.status;
         status.doubts = possible_gaps;
-        status.is_shut_out = matches!(self.state.catch_up.access, RelayAccess::Refused(_));
+        status.is_shut_out = matches!(self.state.catch_up.pass.access, RelayAccess::Refused(_));
         status.waiting = (self.state.outbox.len() + self.state.catch_up.pending_uploads()) as u64;
         if status.waiting == 0 {
             status.waiting_reason = None;
