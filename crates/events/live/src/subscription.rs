@@ -3,19 +3,19 @@
 //! A live event that is held back stays in the subscription, but reserves its space with `Outbound::reserve`. Later
 //! `Outbound::push_reserved` fills that space, or `Outbound::release` frees it.
 //!
-//! Two variants build on that. A subscription to changes may hold its live events back until they are durable
-//! ([`Subscription::after_flushes`]). A `REQ` that reuses an id takes over from its predecessor without a gap
-//! ([`Subscription::replacing`]).
+//! Two modules extend that:
+//!
+//! - `changes.rs`: a subscription to changes also holds each live event back until it is durable.
+//! - `replacement.rs`: a `REQ` that reuses an id takes over from its *predecessor* without a gap.
 
+mod changes;
+mod replacement;
 mod sent_offsets;
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use esker_nostr::{
-    RelayMessage,
-    message::{Completeness, change_head},
-};
+use esker_nostr::{RelayMessage, message::Completeness};
 use tokio::sync::watch;
 
 use self::sent_offsets::SentOffsets;
@@ -37,24 +37,30 @@ pub struct Subscription {
     id: Box<str>,
     /// The beginning of each event's message.
     head: Arc<str>,
-    /// True for a subscription to changes (`CHANGES`), whose messages have the event's offset after the head.
-    has_offsets: bool,
-    /// Publishes the newest offset that waits for a flush. `None` if live events need not be durable.
-    flush_requests: Option<watch::Sender<i64>>,
+    kind: SubscriptionKind,
     outbound: Arc<Outbound>,
     state: Mutex<SubscriptionState>,
 }
 
+/// The message that has opened a subscription.
+enum SubscriptionKind {
+    Req,
+    /// `CHANGES`, which follows the change log. Each event's message has its offset after the head.
+    Changes {
+        /// Publishes the newest offset that waits for a flush.
+        flush_requests: watch::Sender<i64>,
+    },
+}
+
 struct SubscriptionState {
     phase: Phase,
-    /// True while a [successor](Subscription::replacing) waits to take over. Meanwhile this subscription sends live
-    /// events, but no stored ones.
+    /// True while a successor waits to take over. Meanwhile this subscription takes live events, but no stored ones.
     is_replaced: bool,
     /// The subscription that this one replaces once it is in force.
     predecessor: Option<Arc<Subscription>>,
     on_in_force: Option<InForceCallback>,
     sent: SentOffsets,
-    /// Live events up to this offset may be sent. It is `i64::MAX` if they need not wait for a flush.
+    /// Live events up to this offset may be sent. It is `i64::MAX` for a `REQ`, which waits for no flush.
     flushed_to: i64,
     /// The live events that wait for the end of the stored events or for a flush, in the order of their arrival.
     held: Vec<HeldEvent>,
@@ -82,8 +88,7 @@ impl Subscription {
         Self {
             id: id.into(),
             head: Frame::head(id),
-            has_offsets: false,
-            flush_requests: None,
+            kind: SubscriptionKind::Req,
             outbound,
             state: Mutex::new(SubscriptionState {
                 phase: Phase::Stored,
@@ -97,32 +102,6 @@ impl Subscription {
         }
     }
 
-    /// A subscription to changes (RELAY-15): each event comes with its offset, in the order of arrival.
-    pub fn to_changes(id: &str, outbound: Arc<Outbound>) -> Self {
-        let mut subscription = Self::new(id, outbound);
-        subscription.head = change_head(id).into();
-        subscription.has_offsets = true;
-        subscription
-    }
-
-    /// Holds back each live event until [`flushed`](Self::flushed) covers its offset, because the client
-    /// saves that offset (STORE-L08). `unflushed` gets the newest offset that waits.
-    #[must_use]
-    pub fn after_flushes(mut self, unflushed: watch::Sender<i64>) -> Self {
-        self.flush_requests = Some(unflushed);
-        self.lock().flushed_to = 0;
-        self
-    }
-
-    /// Sends the live events up to an offset that is durable.
-    pub fn flushed(&self, offset: i64) {
-        let mut state = self.lock();
-        state.flushed_to = offset;
-        if state.phase == Phase::Live {
-            self.send_held(&mut state);
-        }
-    }
-
     /// The id that the client chose.
     pub fn id(&self) -> &str {
         &self.id
@@ -133,30 +112,12 @@ impl Subscription {
         &self.outbound
     }
 
-    /// Makes this the successor of `predecessor`, an earlier subscription with the same id.
-    ///
-    /// The stored part of `predecessor` ends now, without an `EOSE`. Its live events go on until everything that
-    /// was committed before the successor's registration is dispatched. Then it ends, and the successor is
-    /// [in force](Self::when_in_force) and may begin its query. Cancelling the successor cancels both.
-    #[must_use]
-    pub fn replacing(self, predecessor: Arc<Self>) -> Self {
-        predecessor.lock().is_replaced = true;
-        self.lock().predecessor = Some(predecessor);
-        self
-    }
-
     /// Sets a callback for when the dispatcher begins to serve the subscription. It runs on the dispatcher's
     /// thread, where it must not block.
     #[must_use]
     pub fn when_in_force(self, then: impl FnOnce() + Send + 'static) -> Self {
         self.lock().on_in_force = Some(Box::new(then));
         self
-    }
-
-    /// Returns when no frame of an earlier subscription with the same id can follow (LIVE-18). The query may
-    /// begin then. Such a frame can be late if it carries the client's own event, and waits for that event's `OK`.
-    pub async fn earlier_sent(&self) {
-        self.outbound.all_answered(&self.head).await;
     }
 
     /// Sends one page of stored events, each with its offset ([`esker_events_api::Page::offsets`]). Returns
@@ -192,22 +153,8 @@ impl Subscription {
         self.end_stored(&RelayMessage::EoseBeforeAuth(&self.id, completeness), None)
     }
 
-    /// Ends the stored part of a successor whose client has its `EOSE` already.
-    pub fn stored_done_without_eose(&self) {
-        let mut state = self.lock();
-        if state.takes_stored() {
-            state.phase = Phase::Live;
-            self.send_held(&mut state);
-        }
-    }
-
-    /// Ends the stored part of a subscription to changes, which has read the log up to this offset.
-    pub fn changes_done(&self, end: i64) -> bool {
-        self.end_stored(&RelayMessage::ChangesEnd(&self.id, end), Some(end))
-    }
-
     /// Sends the message that ends the stored events, and switches to live events. Returns `false` if the
-    /// subscription has ended or was replaced.
+    /// subscription has ended or was replaced. All live events up to `complete_to` count as duplicates.
     fn end_stored(&self, message: &RelayMessage<'_>, complete_to: Option<i64>) -> bool {
         let mut state = self.lock();
         if !state.takes_stored() {
@@ -224,11 +171,20 @@ impl Subscription {
         true
     }
 
-    /// Ends in favour of a successor that is in force now. The events that were held back are still sent.
-    fn yield_to_successor(&self) {
-        let mut state = self.lock();
-        self.send_held(&mut state);
-        self.end(&mut state);
+    /// Holds a live event back in reserved space. Returns `false` if the connection's buffer is closed or full.
+    fn hold_back(&self, state: &mut SubscriptionState, event: HeldEvent) -> bool {
+        if !self.outbound.reserve(event.frame.len()) {
+            return false;
+        }
+
+        let offset = event.offset;
+        state.held.push(event);
+        if let SubscriptionKind::Changes { flush_requests } = &self.kind
+            && let Some(offset) = offset
+        {
+            flush_requests.send_replace(offset);
+        }
+        true
     }
 
     /// Sends the held events up to `flushed_to`, except those that the query has already sent.
@@ -262,14 +218,7 @@ impl Subscription {
     /// Ends this subscription, and the predecessors that it has yet to replace.
     fn end(&self, state: &mut SubscriptionState) {
         self.end_alone(state);
-
-        // Predecessors form a chain if a client replaces subscriptions faster than the dispatcher works.
-        let mut waiting = state.predecessor.take();
-        while let Some(predecessor) = waiting {
-            let mut state = predecessor.lock();
-            predecessor.end_alone(&mut state);
-            waiting = state.predecessor.take();
-        }
+        state.end_predecessors();
     }
 
     /// Ends only this subscription.
@@ -286,9 +235,13 @@ impl Subscription {
         });
     }
 
+    fn follows_changes(&self) -> bool {
+        matches!(self.kind, SubscriptionKind::Changes { .. })
+    }
+
     /// Returns the head of the frame for the event at this offset.
     fn head_at(&self, offset: Option<i64>) -> Arc<str> {
-        match offset.filter(|_| self.has_offsets) {
+        match offset.filter(|_| self.follows_changes()) {
             None => Arc::clone(&self.head),
             Some(offset) => format!("{}{offset},", self.head).into(),
         }
@@ -325,7 +278,7 @@ impl Sink for Subscription {
 
     fn deliver(&self, offset: Option<i64>, event: &Bytes) {
         // A subscription to changes follows the log, which has no ephemeral events.
-        if self.has_offsets && offset.is_none() {
+        if self.follows_changes() && offset.is_none() {
             return;
         }
 
@@ -341,21 +294,12 @@ impl Sink for Subscription {
             body: event.clone(),
             live: true,
         };
-        // Send the event at once, or reserve space and hold it back. Both fail if the connection's buffer is closed
-        // or full.
-        let taken = if state.phase == Phase::Live && self.flush_requests.is_none() {
+        let has_space = if state.phase == Phase::Live && !self.follows_changes() {
             self.outbound.push(frame)
         } else {
-            let is_reserved = self.outbound.reserve(frame.len());
-            if is_reserved {
-                state.held.push(HeldEvent { offset, frame });
-                if let Some((requests, offset)) = self.flush_requests.as_ref().zip(offset) {
-                    requests.send_replace(offset);
-                }
-            }
-            is_reserved
+            self.hold_back(&mut state, HeldEvent { offset, frame })
         };
-        if !taken {
+        if !has_space {
             self.end(&mut state);
         }
     }

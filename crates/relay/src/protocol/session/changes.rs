@@ -87,8 +87,7 @@ impl Session {
 
         // The subscription reports the newest offset that it holds back, and `release_flushed` waits for its flush.
         let (unflushed_sender, unflushed) = watch::channel(0);
-        let subscription =
-            Subscription::to_changes(id, Arc::clone(&self.outbound)).after_flushes(unflushed_sender);
+        let subscription = Subscription::to_changes(id, Arc::clone(&self.outbound), unflushed_sender);
 
         // The tail has no position and uses no memory until `next_page` starts it.
         let tail = LogTail::new(Arc::clone(&self.relay.node.store), None).with_limits(self.page_limits());
