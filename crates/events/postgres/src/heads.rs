@@ -10,17 +10,12 @@
 //! - its path has had no new event since;
 //! - none of the events taken from it has been removed since.
 //!
-//! Scans run from the newest key down. A request begins at `from`, and a head is complete only above its `end`. For
-//! example, with times as keys, take a head with the keys 90, 80 and 70, and the end 60:
-//!
-//! - A request for 2 keys from 85 gets 80 and 70.
-//! - A request for 3 keys from 85 needs rows that the head may lack. The miss is `Short`, with a `depth` of 4: the one
-//!   key above `from`, and the 3 that are wanted.
-//! - A request from 50 begins below the head's end. The miss is `Unsuited`.
+//! This file stores the heads and follows the log. `merge.rs` serves requests from them.
 
 mod invalidations;
+mod merge;
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use esker_events_api::{
     Change,
@@ -30,6 +25,7 @@ use esker_nostr::{Event, EventFields as _, kind};
 use quick_cache::{Weighter, sync::Cache};
 
 use self::invalidations::Invalidations;
+pub(crate) use self::merge::{CacheMiss, HeadRequest};
 use crate::rows;
 
 /// An index that has heads.
@@ -124,70 +120,14 @@ pub(crate) fn sort_key(key: Key) -> SortKey {
 /// The newest rows of a path.
 #[derive(Debug, Clone)]
 pub(crate) struct Head {
+    /// The kind of its path.
+    pub(crate) kind: Option<u16>,
     pub(crate) read_at: StoreVersion,
     /// The keys, newest first.
     pub(crate) keys: Arc<[Key]>,
     /// The path may have further keys at or below this one. It is `EXHAUSTED` if `keys` has them all.
     pub(crate) end: SortKey,
 }
-
-impl Head {
-    /// The number of keys above `from`, which a request skips.
-    fn newer_than(&self, from: SortKey) -> usize {
-        self.keys.partition_point(|key| sort_key(*key) > from)
-    }
-}
-
-/// A request for the newest keys of some values and kinds of one index.
-pub(crate) struct HeadRequest {
-    pub(crate) index: HeadIndex,
-    pub(crate) values: Vec<i64>,
-    /// The kinds in ascending order. `None` stands for any kind.
-    pub(crate) kinds: Vec<Option<u16>>,
-    /// The greatest sort key that is wanted.
-    pub(crate) from: SortKey,
-    /// The earliest time that is wanted.
-    pub(crate) since: i64,
-    /// The most keys to return. It is at least 1.
-    pub(crate) limit: usize,
-    /// True if each path has at most one event, and neither the limit nor `since` leaves one out.
-    /// The code that loads missing heads then fetches the events' JSON together with them.
-    pub(crate) wants_every_event: bool,
-}
-
-impl HeadRequest {
-    pub(crate) fn paths_of(&self, value: i64) -> impl Iterator<Item = Path> {
-        let index = self.index;
-        self.kinds.iter().map(move |&kind| Path { index, value, kind })
-    }
-
-    pub(crate) fn paths(&self) -> Vec<Path> {
-        self.values
-            .iter()
-            .flat_map(|value| self.paths_of(*value))
-            .collect()
-    }
-}
-
-/// Why the cache cannot serve a request.
-#[derive(Debug)]
-pub(crate) enum CacheMiss {
-    /// These paths have no valid head.
-    Unknown(Vec<Path>),
-    /// The heads of these paths may end too early. Reading each again is enough, down to `end` or for `depth` keys,
-    /// whichever comes first.
-    Short {
-        paths: Vec<Path>,
-        depth: usize,
-        end: SortKey,
-    },
-    /// The cache should not be used: the request begins below the end of a head, or exceeds `MAX_STEPS`.
-    Unsuited,
-}
-
-/// The most keys that one merge looks at, because it cannot yield to other tasks. An event with many tags is in many
-/// heads, so the requests' limits do not bound that number.
-const MAX_STEPS: usize = 20_000;
 
 /// The fixed overhead of one cache entry, in bytes.
 const ENTRY_BYTES: u64 = 140;
@@ -196,28 +136,38 @@ const ENTRY_BYTES: u64 = 140;
 /// without bound.
 const MAX_KINDS: usize = 64;
 
-/// The heads of one value, sorted by kind. A query for several kinds of an author finds them with one look-up.
-type HeadsByKind = Arc<[(Option<u16>, Head)]>;
+/// The hash tables of [`Invalidations`]: one for each [`HeadIndex`], and one for removals.
+const INVALIDATION_TABLES: u64 = 5;
+
+/// Identifies a cache entry. An entry has all kinds of a value, so that a query for several needs only one look-up.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct EntryKey {
+    index: HeadIndex,
+    value: i64,
+}
+
+/// The heads of one value, sorted by kind.
+type HeadsByKind = Arc<[Head]>;
 
 #[derive(Clone)]
 struct HeadWeighter;
 
-impl Weighter<(HeadIndex, i64), HeadsByKind> for HeadWeighter {
-    fn weight(&self, _: &(HeadIndex, i64), heads: &HeadsByKind) -> u64 {
-        let keys = heads.iter().filter(|(_, head)| !head.keys.is_empty());
-        let keys: usize = keys
+impl Weighter<EntryKey, HeadsByKind> for HeadWeighter {
+    fn weight(&self, _: &EntryKey, heads: &HeadsByKind) -> u64 {
+        let with_keys = heads.iter().filter(|head| !head.keys.is_empty());
+        let key_bytes: usize = with_keys
             // An `Arc` allocates two reference counts before the keys.
-            .map(|(_, head)| 2 * size_of::<usize>() + size_of_val(&*head.keys))
+            .map(|head| 2 * size_of::<usize>() + size_of_val(&*head.keys))
             .sum();
-        ENTRY_BYTES + (size_of_val(&**heads) + keys) as u64
+        ENTRY_BYTES + (size_of_val(&**heads) + key_bytes) as u64
     }
 }
 
 /// The head cache of one open store.
 pub(crate) struct HeadCache {
     /// The heads of each index and value. Outdated ones stay until they are replaced or evicted.
-    entries: Cache<(HeadIndex, i64), HeadsByKind, HeadWeighter>,
-    /// What the change log has shown up to the version `to`: for each path the offset of its last new event, and for
+    entries: Cache<EntryKey, HeadsByKind, HeadWeighter>,
+    /// What the change log has shown so far: for each path the offset of its last new event, and for
     /// each event that of its removal. `None` until a query needs heads, and after a gap in the changes.
     invalidations: RwLock<Option<Invalidations>>,
     /// The size of each hash table in `invalidations`.
@@ -226,177 +176,70 @@ pub(crate) struct HeadCache {
 }
 
 impl HeadCache {
-    /// Keeps heads up to a number of bytes. An eighth of them is for the five hash tables of [`Invalidations`].
+    /// Keeps heads up to a number of bytes. An eighth of them is for the [`Invalidations`].
     pub(crate) fn new(bytes: u64, secret: Secret) -> Self {
-        let count = |size: u64| usize::try_from(bytes / size).unwrap_or(usize::MAX).max(1);
+        let count = |items: u64| usize::try_from(items).unwrap_or(usize::MAX).max(1);
+        let invalidation_bytes = bytes / 8;
+        let estimated_entries = count(bytes / (2 * ENTRY_BYTES));
         Self {
-            // The first argument only estimates the number of entries.
-            entries: Cache::with_weighter(count(2 * ENTRY_BYTES), bytes - bytes / 8, HeadWeighter),
+            entries: Cache::with_weighter(estimated_entries, bytes - invalidation_bytes, HeadWeighter),
             invalidations: RwLock::default(),
-            buckets: count(8 * 5 * size_of::<i64>() as u64),
+            buckets: count(invalidation_bytes / INVALIDATION_TABLES / size_of::<i64>() as u64),
             secret,
         }
     }
 
     /// The version up to which the log was followed.
     pub(crate) fn followed(&self) -> Option<StoreVersion> {
-        let log = self.invalidations.read().unwrap_or_else(PoisonError::into_inner);
-        log.as_ref().map(|log| log.to)
+        let invalidations = self.read_invalidations();
+        invalidations.as_ref().map(|invalidations| invalidations.followed)
     }
 
     /// Follows the log from this version on. Older heads become invalid.
     pub(crate) fn begin_at(&self, version: StoreVersion) {
-        *self.invalidations.write().unwrap_or_else(PoisonError::into_inner) =
-            Some(Invalidations::new(version, self.buckets));
+        let invalidations = Invalidations::new(version, self.buckets);
+        *self.write_invalidations() = Some(invalidations);
     }
 
     /// Records the changes with offsets in `after + 1..=up_to`.
     pub(crate) fn follow(&self, after: i64, up_to: i64, changes: &[Change]) {
-        let mut followed = self.invalidations.write().unwrap_or_else(PoisonError::into_inner);
+        let mut invalidations = self.write_invalidations();
         // After a gap in the changes, no head can be trusted.
-        followed.take_if(|log| log.to.offset < after);
-        let Some(log) = &mut *followed else { return };
+        invalidations.take_if(|invalidations| invalidations.followed.offset < after);
+        let Some(invalidations) = &mut *invalidations else {
+            return;
+        };
 
-        let followed_to = log.to.offset;
+        let followed_to = invalidations.followed.offset;
         for change in changes
             .iter()
             .filter(|change| change.offset() > Some(followed_to))
         {
-            log.note(change, self.secret);
+            invalidations.note(change, self.secret);
         }
-        log.to.offset = followed_to.max(up_to);
+        invalidations.followed.offset = followed_to.max(up_to);
     }
 
     /// Caches heads of one value, and keeps those of its other kinds.
-    pub(crate) fn keep(&self, index: HeadIndex, value: i64, mut heads: Vec<(Option<u16>, Head)>) {
-        let known = self.entries.peek(&(index, value));
+    pub(crate) fn keep(&self, index: HeadIndex, value: i64, mut heads: Vec<Head>) {
+        let key = EntryKey { index, value };
+        let known = self.entries.peek(&key);
         if let Some(known) = known.filter(|known| known.len() <= MAX_KINDS) {
             heads.extend(known.iter().cloned());
         }
 
         // The sort is stable, so a new head wins over an old one of the same kind.
-        heads.sort_by_key(|(kind, _)| *kind);
-        heads.dedup_by_key(|(kind, _)| *kind);
-        self.entries.insert((index, value), heads.into());
+        heads.sort_by_key(|head| head.kind);
+        heads.dedup_by_key(|head| head.kind);
+        self.entries.insert(key, heads.into());
     }
 
-    /// Serves each request from the cache. All results are as of the returned version, which is `None` if the log is
-    /// not being followed.
-    pub(crate) fn merge(
-        &self,
-        requests: &[HeadRequest],
-    ) -> (Option<StoreVersion>, Vec<Result<Vec<Key>, CacheMiss>>) {
-        let log = self.invalidations.read().unwrap_or_else(PoisonError::into_inner);
-        let mut steps_left = MAX_STEPS;
-        let keys = |request: &HeadRequest| match &*log {
-            Some(log) => self.serve(log, request, &mut steps_left),
-            None => Err(CacheMiss::Unknown(request.paths())),
-        };
-        (
-            log.as_ref().map(|log| log.to),
-            requests.iter().map(keys).collect(),
-        )
+    fn read_invalidations(&self) -> RwLockReadGuard<'_, Option<Invalidations>> {
+        self.invalidations.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Checks that `found`, which `merge` returned at version `then`, is still the result of `requests`. If so, returns
-    /// the cache's current version. This is cheaper than merging again.
-    pub(crate) fn confirm(
-        &self,
-        requests: &[HeadRequest],
-        found: &[Result<Vec<Key>, CacheMiss>],
-        then: StoreVersion,
-    ) -> Option<StoreVersion> {
-        let log = self.invalidations.read().unwrap_or_else(PoisonError::into_inner);
-        let log = log
-            .as_ref()
-            .filter(|log| log.to.includes(then) && found.iter().all(Result::is_ok))?;
-
-        // The offsets of the last insert on each path, and of the last removal of each found event.
-        let added = requests.iter().flat_map(|request| log.last_added(request));
-        let removed = found
-            .iter()
-            .flatten()
-            .flatten()
-            .map(|key| log.removed.last(key.id_order));
-        (added.chain(removed).max() <= Some(then.offset)).then_some(log.to)
-    }
-
-    /// Serves one request from the heads, if all of them are valid and long enough.
-    fn serve(
-        &self,
-        log: &Invalidations,
-        request: &HeadRequest,
-        steps_left: &mut usize,
-    ) -> Result<Vec<Key>, CacheMiss> {
-        let entries = self.entries_of(request)?;
-        let mut heads = valid_heads(log, request, &entries)?;
-        let keys = log.newest(&heads, request, steps_left)?;
-
-        // The result ends at its last key if it has reached the limit, and otherwise just below `since`.
-        let before_since = request.since.checked_sub(1).map_or(EXHAUSTED, SortKey::top_of);
-        let end = keys
-            .get(request.limit - 1)
-            .map_or(before_since, |key| sort_key(*key));
-
-        // A head that stops before the result does may lack keys that belong in the result.
-        heads.retain(|(_, head)| head.end > end);
-        match heads.iter().map(|(_, head)| head.newer_than(request.from)).max() {
-            None => Ok(keys),
-            Some(newer) => Err(CacheMiss::Short {
-                paths: heads.iter().map(|(path, _)| *path).collect(),
-                depth: newer + request.limit,
-                end,
-            }),
-        }
-    }
-
-    /// Looks up the heads of each of the request's values. Fails if the request begins below the end of one, because it
-    /// is then too deep in its result for the cache.
-    fn entries_of(&self, request: &HeadRequest) -> Result<Vec<(i64, HeadsByKind)>, CacheMiss> {
-        let mut entries = Vec::with_capacity(request.values.len());
-        for &value in &request.values {
-            let heads = self.entries.get(&(request.index, value)).unwrap_or_default();
-            let ends_above = |(kind, head): &(Option<u16>, Head)| {
-                head.end > request.from && request.kinds.binary_search(kind).is_ok()
-            };
-            if heads.iter().any(ends_above) {
-                return Err(CacheMiss::Unsuited);
-            }
-            entries.push((value, heads));
-        }
-        Ok(entries)
-    }
-}
-
-/// Picks the head of each of the request's paths from `entries`, and leaves out the paths that are known to be empty.
-/// Fails with the paths whose head is missing or outdated.
-fn valid_heads<'e>(
-    log: &Invalidations,
-    request: &HeadRequest,
-    entries: &'e [(i64, HeadsByKind)],
-) -> Result<Vec<(Path, &'e Head)>, CacheMiss> {
-    let mut heads = Vec::new();
-    let mut unknown = Vec::new();
-    let mut last_added = log.last_added(request).into_iter();
-    for (value, by_kind) in entries {
-        for (path, added_at) in request.paths_of(*value).zip(&mut last_added) {
-            let head = by_kind
-                .binary_search_by_key(&path.kind, |(kind, _)| *kind)
-                .map(|position| &by_kind[position].1);
-            match head
-                .ok()
-                .filter(|head| log.to.includes(head.read_at) && added_at <= head.read_at.offset)
-            {
-                Some(head) if head.keys.is_empty() && head.end == EXHAUSTED => {}
-                Some(head) => heads.push((path, head)),
-                None => unknown.push(path),
-            }
-        }
-    }
-    if unknown.is_empty() {
-        Ok(heads)
-    } else {
-        Err(CacheMiss::Unknown(unknown))
+    fn write_invalidations(&self) -> RwLockWriteGuard<'_, Option<Invalidations>> {
+        self.invalidations.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -452,16 +295,14 @@ mod tests {
             heads.keep(
                 HeadIndex::Authors,
                 requests[0].values[0],
-                vec![(
-                    Some(1),
-                    Head {
-                        read_at: read,
-                        keys,
-                        end: EXHAUSTED,
-                    },
-                )],
+                vec![Head {
+                    kind: Some(1),
+                    read_at: read,
+                    keys,
+                    end: EXHAUSTED,
+                }],
             );
-            let (_, found) = heads.merge(&requests);
+            let found = heads.merge(&requests).results;
             heads.follow(1, 2, &[change]);
             assert_eq!(
                 heads.confirm(&requests, &found, read),
@@ -489,12 +330,13 @@ mod tests {
             seq: time,
         });
         let head = Head {
+            kind: Some(1),
             read_at: read,
             keys: keys.collect(),
             end: EXHAUSTED,
         };
         for value in 0..30 {
-            heads.keep(HeadIndex::Tags, value, vec![(Some(1), head.clone())]);
+            heads.keep(HeadIndex::Tags, value, vec![head.clone()]);
         }
         let request = || HeadRequest {
             index: HeadIndex::Tags,
@@ -505,7 +347,7 @@ mod tests {
             limit: 500,
             wants_every_event: false,
         };
-        let (_, merged) = heads.merge(&[request(), request()]);
+        let merged = heads.merge(&[request(), request()]).results;
         assert!(matches!(&merged[..], [Ok(keys), Err(CacheMiss::Unsuited)] if keys[..] == head.keys[..]));
     }
 }

@@ -29,6 +29,7 @@
 //! In `queries/`:
 //!
 //! - `candidates.rs` runs the scans of all filters, in the cached heads or on the server.
+//! - `matching.rs` compares the candidates with the filters, and advances the cursor.
 //! - `plan.rs` chooses a filter's *plan*: the index scans that together find all its matches. `index_scan.rs` writes
 //!   them in SQL. A *path* is the range of an index under one author, tag or id and one kind.
 //! - `read_size.rs` adapts the number of candidates in a round to the share that matches.

@@ -23,6 +23,7 @@ mod head_loader;
 mod head_statements;
 mod index_only;
 mod index_scan;
+mod matching;
 mod plan;
 #[cfg(test)]
 mod query_plans;
@@ -38,27 +39,18 @@ use bytes::Bytes;
 use esker_db_postgres::Error;
 use esker_events_api::{
     Progress,
-    admission::position,
     audience::{Half, Reach, Reaches},
     keys::Key,
     recent::Stored,
 };
-use esker_nostr::{Canonical, EventFields};
 
-use self::{
-    candidates::Candidates,
-    read_size::{ReadSize, RoundFeedback},
-};
+use self::read_size::{ReadSize, RoundFeedback};
 pub(crate) use self::{
     index_only::OutlineProgress,
     source::Source,
     store_version::{RouteRequest, VersionRequest},
 };
-use crate::{
-    heads::{EXHAUSTED, sort_key},
-    parameters::Parameters,
-    shared::SharedState,
-};
+use crate::{parameters::Parameters, shared::SharedState};
 
 /// The most that one round should return.
 #[derive(Debug, Clone, Copy)]
@@ -83,6 +75,12 @@ pub(crate) struct Round {
     pub(crate) events: Vec<(i64, Bytes)>,
     /// True if the result may have more events.
     pub(crate) more: bool,
+}
+
+impl Round {
+    fn with_more(events: Vec<(i64, Bytes)>) -> Self {
+        Self { events, more: true }
+    }
 }
 
 /// Executes one query round by round.
@@ -126,7 +124,6 @@ impl<'w> QueryExecutor<'w> {
         source: &mut Source<'_>,
         wanted: RoundLimits,
     ) -> Result<Round, Error> {
-        let mut round = Round::default();
         let knew_audiences = self.shared.knows_audiences();
         let Some(candidates) = self.find_candidates(source, wanted).await? else {
             // No filter can match, but even an empty result must report its offset.
@@ -134,14 +131,13 @@ impl<'w> QueryExecutor<'w> {
                 let newest = source.select(NEWEST_OFFSET, &Parameters::default()).await?;
                 self.progress.as_of = newest.first().map(|row| row.get(1));
             }
-            return Ok(round);
+            return Ok(Round::default());
         };
 
         // The scans were planned for a store without rooms, but their result has just shown that the store has
         // some. The next round plans them again, for both halves.
         if self.shared.knows_audiences() != knew_audiences {
-            round.more = true;
-            return Ok(round);
+            return Ok(Round::with_more(Vec::new()));
         }
 
         // A replica that supplies the texts must have all changes up to this offset.
@@ -149,8 +145,7 @@ impl<'w> QueryExecutor<'w> {
         let texts = self.fetch_texts(source, &candidates.keys, wanted).await?;
         let cursor_before = self.progress.after;
         let fetched = texts.len();
-        let is_complete = self.take_matches(&candidates, texts, wanted, &mut round.events);
-        round.more = !is_complete;
+        let round = self.take_matches(&candidates, texts, wanted);
 
         // A feed scan that stops early leaves candidates for the next round, which says nothing about how many of them
         // match.
@@ -186,103 +181,5 @@ impl<'w> QueryExecutor<'w> {
     ) -> Result<Vec<Option<Stored>>, Error> {
         let keys = &keys[..keys.len().min(self.read_size.candidates(wanted.events))];
         texts::of(self.shared, source, keys, self.read_size.bytes(wanted.bytes)).await
-    }
-
-    /// Appends the matching candidates to `events`, in order, and advances the progress. `texts` has the JSON of the
-    /// first candidates. Returns `true` if the result is complete.
-    fn take_matches(
-        &mut self,
-        candidates: &Candidates,
-        texts: Vec<Option<Stored>>,
-        wanted: RoundLimits,
-        events: &mut Vec<(i64, Bytes)>,
-    ) -> bool {
-        let Candidates {
-            newest_offset,
-            keys,
-            stopped_at,
-            ..
-        } = candidates;
-        let as_of = *self.progress.as_of.get_or_insert(*newest_offset);
-        let first_unfetched = keys.get(texts.len());
-        let mut texts = texts.into_iter();
-        // The filters that may still return events. `stopped_at` has the sort key from which on a filter's scans may
-        // have missed candidates.
-        let mut unfinished: Vec<usize> = (0..stopped_at.len())
-            .filter(|filter| stopped_at[*filter].is_some())
-            .collect();
-        let mut bytes = 0;
-
-        // A sort key has only the first 64 bits of the id. Candidates that share one form a group, which must
-        // be read completely before it can be ordered by whole ids.
-        for group in keys.chunk_by(|a, b| a.same_sort_key(*b)) {
-            let Some(first_stop) = unfinished.iter().filter_map(|filter| stopped_at[*filter]).max() else {
-                return true;
-            };
-            // Stop where a scan or the fetched texts ended, since this group may be incomplete.
-            if sort_key(group[0].in_order()) <= first_stop
-                || first_unfetched.is_some_and(|key| key.same_sort_key(group[0]))
-            {
-                return false;
-            }
-
-            // Once the group is finished, the cursor moves to the last position that its sort key can stand for, even
-            // if none of its events has matched.
-            let group_end = group[0].position();
-            for (key, Stored { json, .. }) in self.visible_by_id(group, &mut texts, as_of) {
-                let event = Canonical::new(&json);
-                let is_matching = |filter: &usize| self.progress.filters[*filter].matches(&event);
-                let matching: Vec<usize> = unfinished.iter().copied().filter(is_matching).collect();
-                let is_behind_cursor = self.progress.after.is_some_and(|after| position(&event) <= after);
-                if matching.is_empty() || is_behind_cursor {
-                    continue;
-                }
-                if events.len() >= wanted.events || !events.is_empty() && bytes >= wanted.bytes {
-                    return false;
-                }
-
-                bytes += json.len();
-                self.progress.after = Some(position(&event));
-                events.push((key.seq, json));
-                for filter in matching {
-                    self.progress.remaining[filter] -= 1;
-                }
-                unfinished.retain(|filter| self.progress.remaining[*filter] > 0);
-            }
-            self.progress.after = Some(group_end);
-        }
-
-        // A scan that ended early may have missed events that come after all that were found.
-        unfinished
-            .iter()
-            .all(|filter| stopped_at[*filter] == Some(EXHAUSTED))
-    }
-
-    /// Takes the texts of a group of candidates with one sort key. Returns its visible events, ordered by whole ids.
-    fn visible_by_id(
-        &self,
-        group: &[Key],
-        texts: &mut impl Iterator<Item = Option<Stored>>,
-        as_of: i64,
-    ) -> Vec<(Key, Stored)> {
-        let mut visible: Vec<(Key, Stored)> = group
-            .iter()
-            .zip(texts)
-            .filter_map(|(key, stored)| Some((*key, stored?)))
-            .filter(|(key, stored)| self.is_visible(*key, stored, as_of))
-            .collect();
-        if visible.len() > 1 {
-            visible.sort_by_key(|(_, stored)| Canonical::new(&stored.json).id());
-        }
-        visible
-    }
-
-    /// Returns `true` unless the event was stored after the query began, or is hidden as expired.
-    fn is_visible(&self, key: Key, stored: &Stored, as_of: i64) -> bool {
-        let is_hidden = self
-            .expired_by
-            .zip(stored.expires)
-            .is_some_and(|(now, expires)| expires <= now);
-        key.seq <= as_of && !is_hidden
     }
 }

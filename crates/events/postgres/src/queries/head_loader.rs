@@ -69,10 +69,10 @@ pub(super) async fn serve(
     source: &mut Source<'_>,
     requests: &[HeadRequest],
 ) -> Result<Option<CachedKeys>, Error> {
-    let (mut results_version, mut results) = shared.heads.merge(requests);
+    let mut merged = shared.heads.merge(requests);
     for statement in 0..MAX_STATEMENTS {
         let is_first = statement == 0;
-        let Some(reads) = HeadRead::plan(requests, &results, is_first) else {
+        let Some(reads) = HeadRead::plan(requests, &merged.results, is_first) else {
             break;
         };
         let Some(server_version) = load_heads(shared, source, &reads).await? else {
@@ -84,23 +84,25 @@ pub(super) async fn serve(
 
         // The query must see every earlier commit, so the cache has to reach the server's version.
         let is_current = |version: &StoreVersion| version.includes(server_version);
-        if !reads.is_empty() || !results_version.as_ref().is_some_and(is_current) {
+        if !reads.is_empty() || !merged.version.as_ref().is_some_and(is_current) {
             catch_up(shared, server_version).await;
 
             // Keep the results if no later change concerns them. Otherwise merge the heads again.
-            results_version = results_version.and_then(|then| shared.heads.confirm(requests, &results, then));
-            if results_version.is_none() {
-                (results_version, results) = shared.heads.merge(requests);
+            merged.version = merged
+                .version
+                .and_then(|then| shared.heads.confirm(requests, &merged.results, then));
+            if merged.version.is_none() {
+                merged = shared.heads.merge(requests);
             }
         }
 
-        let Some(version) = results_version.filter(is_current) else {
+        let Some(version) = merged.version.filter(is_current) else {
             break;
         };
-        if results.iter().all(Result::is_ok) {
+        if merged.results.iter().all(Result::is_ok) {
             return Ok(Some(CachedKeys {
                 newest_offset: version.offset,
-                keys_by_request: results.into_iter().flatten().collect(),
+                keys_by_request: merged.results.into_iter().flatten().collect(),
             }));
         }
     }

@@ -188,7 +188,12 @@ impl<'p> HeadRead<'p> {
             } else {
                 keys.into()
             };
-            (path.kind, Head { read_at, keys, end })
+            Head {
+                kind: path.kind,
+                read_at,
+                keys,
+                end,
+            }
         };
 
         // The searches are in the order of the paths. The cache stores all heads of one value together.
