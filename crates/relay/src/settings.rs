@@ -13,6 +13,7 @@
 //! runs (`change.rs`), which override it. Each change is a record of a stream (`record.rs`), and `stored.rs`
 //! is the result of all records.
 
+mod access_limits;
 mod change;
 mod document;
 mod grants;
@@ -39,6 +40,14 @@ use std::sync::Arc;
 
 use esker_nostr::{PublicKey, SortedList};
 
+pub use self::{
+    access_limits::AccessLimit,
+    change::{Change, Operator, Subject, Value, author, event},
+    info::Info,
+    retention::retention_warnings,
+    rules::{Configured, Creators, Demands, Group, Keep, List, Lists, Personal, Retention, Rules},
+    stored::Effect,
+};
 pub(crate) use self::{
     change::{ALL, ALLOWED, READERS, WRITERS, key_of},
     document::Kinds,
@@ -55,14 +64,6 @@ pub(crate) use self::{
     stored::{Annex, StoredSettings, Target},
     words::shown_text,
     writing::{WriteRequest, tagged},
-};
-pub use self::{
-    change::{Change, Operator, Subject, Value, author, event},
-    info::Info,
-    inherited::AccessLimit,
-    retention::retention_warnings,
-    rules::{Configured, Creators, Demands, Group, Keep, List, Lists, Personal, Retention, Rules},
-    stored::Effect,
 };
 use crate::{limits::Limits, url::OwnUrls};
 

@@ -91,7 +91,7 @@ impl Settings {
     }
 
     pub(super) fn apply(&mut self, given: Arc<Rules>) {
-        let rules = self.recorded.complete(&given);
+        let rules = self.recorded.added_to(&given);
         let followed = |group: &Group| {
             let mut known = self
                 .groups()

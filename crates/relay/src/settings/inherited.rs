@@ -8,68 +8,18 @@
 //! - `rules` is what applies: `given`, completed with the recorded readers, writers and readable kinds.
 //!
 //! Other limits cannot be completed, such as a read plugin. They are [unmet](Settings::unmet_limits), and the relay
-//! refuses to serve. An export, a merge and a copy compare two stores' limits with [`Settings::limits_on`].
+//! refuses to serve.
+//!
+//! [`Settings::inherit`] takes the record from the store, and [`Settings::read_limits`] gives the next one.
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use esker_events_api::sums::PRIVATE;
 use esker_nostr::{PublicKey, kind};
 use serde::{Deserialize, Serialize};
 
-use super::{Group, Rules, Settings, has};
+use super::{AccessLimit, Group, Rules, Settings, access_limits::is_unusual_private_kind, has};
 
-/// The group that keeps the recorded readers allowed, if the configuration names no key at all.
 const RECORDED_READERS_GROUP: &str = "recorded readers";
-
-/// A limit that a store keeps, unless [`Rules::lifted`] names it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum AccessLimit {
-    /// [`Rules::only_allowed_read`].
-    Readers,
-    /// Only allowed authors write. A store keeps this only together with its readers.
-    Writers,
-    /// [`Demands::read_kinds`](super::Demands::read_kinds).
-    ReadKinds,
-    /// [`Builder::read_policy`](crate::Builder::read_policy).
-    ReadPolicy,
-    /// [`Config::private_kinds`](crate::Config::private_kinds).
-    PrivateKinds,
-    /// [`Builder::private_app_data`](crate::Builder::private_app_data).
-    AppData,
-    /// [`Rules::has_rooms`], which hides the events of unknown rooms.
-    Rooms,
-}
-
-impl AccessLimit {
-    /// The limit that makes a kind private.
-    fn of_private(kind: u16) -> Self {
-        if kind::APP_DATA.contains(&kind) {
-            Self::AppData
-        } else {
-            Self::PrivateKinds
-        }
-    }
-
-    /// The line of a configuration that applies the limit.
-    pub fn setting(self) -> &'static str {
-        match self {
-            Self::Readers => "`policy.readers = \"allowed\"`",
-            Self::Writers => "`policy.writers = \"allowed\"`",
-            Self::ReadKinds => "`policy.read_kinds`",
-            Self::ReadPolicy => "`policy.read_plugin`",
-            Self::PrivateKinds => "`events.private_kinds`",
-            Self::AppData => "`events.private_app_data = true`",
-            Self::Rooms => "`rooms.enabled = true`",
-        }
-    }
-}
-
-/// False for the private kinds that every relay guards by default, and for ephemeral ones, which no store keeps.
-fn is_unusual_private_kind(kind: u16) -> bool {
-    !PRIVATE.contains(&kind) && !kind::is_ephemeral(kind)
-}
 
 /// True if a configuration has an operator, an allowed author or a group.
 fn names_any_key(rules: &Rules) -> bool {
@@ -113,7 +63,7 @@ impl ReadLimits {
             || has_unusual_kinds
     }
 
-    /// Adds the limits that only `other` has.
+    /// Adds the limits that only `other` has. If both list readers or readable kinds, this one's list applies.
     pub(crate) fn union(self, other: Self) -> Self {
         let private_kinds: BTreeSet<_> = self
             .private_kinds
@@ -130,6 +80,7 @@ impl ReadLimits {
         }
     }
 
+    /// Returns these limits without those that a configuration lifts.
     fn not_lifted_by(&self, rules: &Rules) -> Self {
         let keeps = |limit| !rules.lifted.contains(&limit);
         let keeps_private = |kind: &u16| keeps(AccessLimit::of_private(*kind));
@@ -144,32 +95,40 @@ impl ReadLimits {
     }
 
     /// Returns a configuration with those of these limits that it omits and does not lift.
-    pub(super) fn complete(&self, given: &Arc<Rules>) -> Arc<Rules> {
+    pub(super) fn added_to(&self, given: &Arc<Rules>) -> Arc<Rules> {
         let kept = self.not_lifted_by(given);
         let mut completed = Arc::clone(given);
-        if let Some(kinds) = kept.kinds.filter(|_| given.demands.read_kinds.is_empty()) {
+        if let Some(kinds) = kept.kinds
+            && given.demands.read_kinds.is_empty()
+        {
             Arc::make_mut(&mut completed).demands.read_kinds = kinds.into_iter().collect();
         }
 
-        let Some(readers) = kept.readers.filter(|_| !given.only_allowed_read) else {
-            return completed;
-        };
-        let rules = Arc::make_mut(&mut completed);
-        rules.only_allowed_read = true;
-        rules.lists.only_allowed |= kept.limits_writers;
-        // A configuration that names any key decides who reads, so that it can still remove a reader.
-        if !names_any_key(rules) {
-            let keys = readers.iter().filter_map(|key| PublicKey::from_hex(key));
-            rules.groups.push(Group {
-                name: RECORDED_READERS_GROUP.into(),
-                authors: keys
-                    .filter(|key| !has(&given.lists.authors.denied, key))
-                    .collect(),
-                writes: Some(true),
-                ..Group::default()
-            });
+        if let Some(readers) = kept.readers
+            && !given.only_allowed_read
+        {
+            let rules = Arc::make_mut(&mut completed);
+            rules.only_allowed_read = true;
+            rules.lists.only_allowed |= kept.limits_writers;
+            // A configuration that names any key decides who reads, so that it can still remove a reader.
+            if !names_any_key(given) {
+                rules.groups.push(recorded_readers_group(&readers, given));
+            }
         }
         completed
+    }
+}
+
+/// The group that keeps the recorded readers allowed, except those that the configuration denies.
+fn recorded_readers_group(readers: &[String], given: &Rules) -> Group {
+    let keys = readers.iter().filter_map(|key| PublicKey::from_hex(key));
+    Group {
+        name: RECORDED_READERS_GROUP.into(),
+        authors: keys
+            .filter(|key| !has(&given.lists.authors.denied, key))
+            .collect(),
+        writes: Some(true),
+        ..Group::default()
     }
 }
 
@@ -191,60 +150,10 @@ impl Settings {
 
     /// True if a key is an allowed author because a former configuration named it.
     pub(super) fn is_recorded_reader(&self, key: &PublicKey) -> bool {
+        // A configured group may have the same name, but the recorded one exists only if none is configured.
         let mut groups = self.rules.groups.iter();
         self.given.groups.is_empty()
             && groups.any(|group| group.name == RECORDED_READERS_GROUP && group.authors.contains(key))
-    }
-
-    fn lifts(&self, limit: AccessLimit) -> bool {
-        self.rules.lifted.contains(&limit)
-    }
-
-    /// True if nobody reads the events of a room that the relay does not know.
-    pub(crate) fn hides_unknown_rooms(&self) -> bool {
-        self.rules.has_rooms || self.recorded.has_rooms && !self.lifts(AccessLimit::Rooms)
-    }
-
-    /// The limits that keep the events of a kind from a stranger, apart from those of rooms. A recorded limit counts
-    /// until it is lifted, even if it is unmet.
-    pub(crate) fn limits_on(&self, kind: u16) -> impl Iterator<Item = AccessLimit> + use<> {
-        use AccessLimit::{ReadKinds, ReadPolicy, Readers};
-        let recorded = &self.recorded;
-        // An unreadable record of the settings closes the relay to strangers too.
-        let is_closed = self.limits_readers() || !self.stored.unreadable.is_empty();
-        let has_policy = self.fixed.has_read_policies || recorded.has_policy && !self.lifts(ReadPolicy);
-        let is_unlisted = match &self.rules.demands.read_kinds {
-            kinds if kinds.is_empty() => recorded.kinds.is_some() && !self.lifts(ReadKinds),
-            kinds => !has(kinds, &kind),
-        };
-        let private = AccessLimit::of_private(kind);
-        let is_private = has(&self.fixed.private_kinds, &kind)
-            || recorded.private_kinds.contains(&kind) && !self.lifts(private);
-
-        let limits = [
-            is_closed.then_some(Readers),
-            has_policy.then_some(ReadPolicy),
-            is_unlisted.then_some(ReadKinds),
-            is_private.then_some(private),
-        ];
-        limits.into_iter().flatten()
-    }
-
-    /// Those of [`limits_on`](Self::limits_on) that another store must have too. Every relay guards the usual private kinds,
-    /// unless its operator says otherwise.
-    pub(crate) fn portable_limits_on(&self, kind: u16) -> impl Iterator<Item = AccessLimit> + use<> {
-        let limits = self.limits_on(kind);
-        limits.filter(move |limit| *limit != AccessLimit::PrivateKinds || is_unusual_private_kind(kind))
-    }
-
-    /// The first of these limits that does not apply to the events of a kind here.
-    pub(crate) fn first_lacking(
-        &self,
-        kind: u16,
-        limits: impl IntoIterator<Item = AccessLimit>,
-    ) -> Option<AccessLimit> {
-        let mut limits = limits.into_iter();
-        limits.find(|limit| self.limits_on(kind).all(|own| own != *limit))
     }
 
     /// The limits to record: those in force, and the recorded ones that this node neither applies nor lifts.
@@ -271,21 +180,22 @@ impl Settings {
     /// The allowed authors that the configuration names by their keys, and that no group forbids to write.
     fn named_readers(&self) -> Vec<String> {
         let Rules { lists, groups, .. } = &*self.rules;
-        let named = |group: &'_ Group| [&group.authors[..], &group.follows_of].concat();
-        let of_groups = groups
-            .iter()
-            .filter(|group| group.writes == Some(true) && !group.write_only);
         let listed = lists.authors.allowed.iter().copied();
         let listed = listed.filter(|key| !has(&lists.authors.denied, key));
         let operators = self.configured_operators().map(|(key, _)| key);
+        let in_groups = groups
+            .iter()
+            .filter(|group| group.writes == Some(true) && !group.write_only)
+            .flat_map(|group| [&group.authors[..], &group.follows_of].concat());
 
-        let is_excluded = |key: &PublicKey| {
+        let is_forbidden_to_write = |key: &PublicKey| {
             self.group_of(&[*key])
                 .is_some_and(|group| group.writes == Some(false))
         };
-        let keys = listed.chain(operators).chain(of_groups.flat_map(named));
-        let mut keys: Vec<_> = keys
-            .filter(|key| !is_excluded(key))
+        let mut keys: Vec<_> = listed
+            .chain(operators)
+            .chain(in_groups)
+            .filter(|key| !is_forbidden_to_write(key))
             .map(|key| key.to_string())
             .collect();
         keys.sort_unstable();
@@ -300,6 +210,7 @@ impl Settings {
         if kept.has_policy && !self.fixed.has_read_policies {
             unmet.push("a read plugin (to do without, set `policy.read_plugin = \"\"`)".into());
         }
+        // A list remains empty only if the record lacks its kinds.
         if kept.kinds.is_some() && self.rules.demands.read_kinds.is_empty() {
             unmet.push("a list of readable kinds (to do without, set `policy.read_kinds = []`)".into());
         }
