@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 
 use self::{
     deflate::Sent,
-    frame::{CONTROL_MAX, HEADER_MAX, Opcode, write_header},
+    frame::{CONTROL_MAX, HEADER_MAX, Opcode, PayloadEncoding, write_header},
     message::Decoder,
     stall_timer::StallTimer,
     violation::Violation,
@@ -230,7 +230,7 @@ impl Sink for WebSocketSink {
 impl WebSocketSink {
     /// Appends a control frame, which is never compressed, to the write buffer.
     fn append_control(&mut self, opcode: Opcode, payload: &[u8]) {
-        write_header(&mut self.out, opcode, false, payload.len());
+        write_header(&mut self.out, opcode, PayloadEncoding::Plain, payload.len());
         self.out.extend_from_slice(payload);
     }
 
@@ -247,7 +247,7 @@ impl WebSocketSink {
         let out = &mut self.out;
         let len = frame.len();
         let append = |deflated: &[u8]| {
-            write_header(out, Opcode::Text, true, deflated.len());
+            write_header(out, Opcode::Text, PayloadEncoding::Deflated, deflated.len());
             out.extend_from_slice(deflated);
         };
         let sent = self.deflate.as_mut().map_or(Sent::Nothing, |deflate| {
@@ -265,7 +265,7 @@ impl WebSocketSink {
     }
 
     fn append_uncompressed(&mut self, frame: &Frame) {
-        write_header(&mut self.out, Opcode::Text, false, frame.len());
+        write_header(&mut self.out, Opcode::Text, PayloadEncoding::Plain, frame.len());
         for part in frame.parts() {
             self.out.extend_from_slice(part);
         }

@@ -125,10 +125,22 @@ impl Header {
     }
 }
 
+/// How the payload of a server's frame is encoded.
+#[derive(Clone, Copy)]
+pub(super) enum PayloadEncoding {
+    Plain,
+    /// RFC 7692.
+    Deflated,
+}
+
 /// Appends the header of a server's frame: unfragmented and never masked.
-pub(super) fn write_header(out: &mut Vec<u8>, opcode: Opcode, compressed: bool, len: usize) {
-    // 0x80 is FIN, and 0x40 is RSV1. The length takes the shortest of the three forms that `Header::parse` reads.
-    out.push(0x80 | if compressed { 0x40 } else { 0 } | opcode.bits());
+pub(super) fn write_header(out: &mut Vec<u8>, opcode: Opcode, encoding: PayloadEncoding, len: usize) {
+    let rsv1 = match encoding {
+        PayloadEncoding::Plain => 0,
+        PayloadEncoding::Deflated => 0x40,
+    };
+    // 0x80 is FIN. The length takes the shortest of the three forms that `Header::parse` reads.
+    out.push(0x80 | rsv1 | opcode.bits());
     if let Some(short) = u8::try_from(len).ok().filter(|short| *short < 126) {
         out.push(short);
     } else if let Ok(medium) = u16::try_from(len) {
@@ -157,7 +169,7 @@ pub(super) fn unmask(payload: &mut [u8], mask: [u8; 4]) {
 
 #[cfg(test)]
 mod tests {
-    use super::{Header, Opcode, unmask, write_header};
+    use super::{Header, Opcode, PayloadEncoding, unmask, write_header};
     use crate::net::transport::websocket::Violation;
 
     #[test]
@@ -213,7 +225,7 @@ mod tests {
             (65_536, vec![0x81, 127, 0, 0, 0, 0, 0, 1, 0, 0]),
         ] {
             let mut out = Vec::new();
-            write_header(&mut out, Opcode::Text, false, len);
+            write_header(&mut out, Opcode::Text, PayloadEncoding::Plain, len);
             assert_eq!(out, head);
         }
     }
