@@ -109,7 +109,8 @@ pub mod internal {
         },
         settings::{Change, Effect, Operator, Setup, Subject, Value, author, event, retention_warnings},
         state::{
-            AccessRule, CopyError, CopySource, LeftBehind, Merged, StoreCopy, is_same_store, rotate_sessions,
+            AccessRule, AccessWarning, CopyError, CopySource, LeftBehind, Merged, StoreCopy, is_same_store,
+            rotate_sessions,
         },
         text::duration,
         text::events_and_files,

@@ -23,7 +23,7 @@ mod vanish_requests;
 mod versions;
 
 pub use self::{
-    access::AccessRule,
+    access::{AccessRule, AccessWarning},
     copy::{CopyError, CopySource, LeftBehind, StoreCopy, is_same_store},
     restore::Merged,
     rotation::rotate_sessions,

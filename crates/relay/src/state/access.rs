@@ -71,16 +71,28 @@ impl fmt::Display for AccessRule {
     }
 }
 
+/// A warning about who may read or write.
+#[derive(Debug)]
+pub struct AccessWarning {
+    /// What is wrong.
+    pub found: String,
+    /// What the operator can do about it.
+    pub remedy: String,
+}
+
 impl AccessRule {
-    /// Returns the warning and its remedy for a relay that lacks these rules, or `None` if it lacks none.
-    pub fn warning(missing: &[Self]) -> Option<[String; 2]> {
+    /// Returns the warning for a relay that lacks these rules, or `None` if it lacks none.
+    pub fn warning(missing: &[Self]) -> Option<AccessWarning> {
         let names: Vec<_> = missing.iter().map(ToString::to_string).collect();
         let found = format!(
             "the relay is more open than its backup, which had {}",
             names.join(", ")
         );
         let remedy = "bring back the former configuration; if the change is intended, set that key explicitly, and run `esker restore --accept-access`";
-        (!missing.is_empty()).then(|| [found, remedy.to_owned()])
+        (!missing.is_empty()).then(|| AccessWarning {
+            found,
+            remedy: remedy.to_owned(),
+        })
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::backup::restore::{CarryOver, RestoreMode, RestoreReport};
 use esker_coord::engine::with_sources;
-use esker_relay::internal::{AccessRule, Carried, LaterGrants, Subject};
+use esker_relay::internal::{AccessRule, AccessWarning, Carried, LaterGrants, Subject};
 use serde_json::{Value, json};
 
 use crate::{
@@ -47,7 +47,7 @@ pub(super) fn counts_to_json(counts: &BTreeMap<&str, u64>) -> Value {
 
 /// Warns of the limits on reading and writing that the backup records, and that the configuration lacks.
 pub(super) fn warn_of_access(missing: &[AccessRule]) {
-    if let Some([found, remedy]) = AccessRule::warning(missing) {
+    if let Some(AccessWarning { found, remedy }) = AccessRule::warning(missing) {
         eprintln!("warning: {found}; {remedy}");
     }
 }

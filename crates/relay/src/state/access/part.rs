@@ -6,7 +6,7 @@ use esker_db_api::BoxFuture;
 use esker_nostr::{Event, EventFields as _};
 
 use super::{
-    AccessRule, BLOB, RecordedAccess,
+    AccessRule, AccessWarning, BLOB, RecordedAccess,
     limits::{
         INHERITED, INHERITED_REMEDY, ROOMS_OFF, ROOMS_REMEDY, add_limits, has_rooms_off, inherit_access,
     },
@@ -46,20 +46,27 @@ impl Part for AccessState {
         Box::pin(async move {
             let settings = node.snapshot();
             let inherited = match (settings.inherits_readers(), has_rooms_off(&settings)) {
-                (true, true) => Some([
-                    format!("{INHERITED}; {ROOMS_OFF}"),
-                    format!("{INHERITED_REMEDY}; {ROOMS_REMEDY}"),
-                ]),
-                (true, false) => Some([INHERITED, INHERITED_REMEDY].map(String::from)),
-                (false, true) => Some([ROOMS_OFF, ROOMS_REMEDY].map(String::from)),
+                (true, true) => Some(AccessWarning {
+                    found: format!("{INHERITED}; {ROOMS_OFF}"),
+                    remedy: format!("{INHERITED_REMEDY}; {ROOMS_REMEDY}"),
+                }),
+                (true, false) => Some(AccessWarning {
+                    found: INHERITED.into(),
+                    remedy: INHERITED_REMEDY.into(),
+                }),
+                (false, true) => Some(AccessWarning {
+                    found: ROOMS_OFF.into(),
+                    remedy: ROOMS_REMEDY.into(),
+                }),
                 (false, false) => None,
             };
-            if let Some([found, remedy]) = inherited {
+            if let Some(AccessWarning { found, remedy }) = inherited {
                 return Ok(vec![Level::Warning.of("access", found).remedy(remedy)]);
             }
 
             let recorded = RecordedAccess::read(node).await?;
-            let Some([found, remedy]) = AccessRule::warning(&recorded.missing_in(node)) else {
+            let Some(AccessWarning { found, remedy }) = AccessRule::warning(&recorded.missing_in(node))
+            else {
                 return Ok(Vec::new());
             };
 
