@@ -50,6 +50,7 @@ pub(crate) use self::{
     files::FileFacts,
     groups::ContactLists,
     membership::{Membership, SettingsDiff},
+    quarantine::DamagedEvent,
     restore::Restore,
     transfer::Transfer,
     vanishing::{Vanished, ends_membership},

@@ -65,8 +65,12 @@ async fn save_slices(turn: &mut Turn<'_>, slices: &Range<u64>) -> Result<(), Tur
     turn.save_state(SLICES, blob).await
 }
 
-/// Announces a slice before its events are restored. After the last slice, the caller must announce an empty one, which
-/// marks where the restored events end. Does nothing in a store that never had a hook.
+/// Marks where the restored events end, with an empty slice. It must follow the last slice.
+pub(super) async fn announce_end(node: &Node) -> Result<(), ServiceError> {
+    announce(node, &[]).await
+}
+
+/// Announces a slice before its events are restored. Does nothing in a store that never had a hook.
 pub(super) async fn announce(node: &Node, ids: &[EventId]) -> Result<(), ServiceError> {
     let log = node.store.log();
     // This blob has the hooks' positions in the log, so it is missing if there never was a hook.

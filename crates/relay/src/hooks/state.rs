@@ -66,6 +66,10 @@ impl Part for HookState {
     fn restoring<'n>(&'n self, node: &'n Node, ids: &'n [EventId]) -> PartFuture<'n> {
         Box::pin(restored::announce(node, ids))
     }
+
+    fn restoring_finished<'n>(&'n self, node: &'n Node) -> PartFuture<'n> {
+        Box::pin(restored::announce_end(node))
+    }
 }
 
 /// True for an event that a request to vanish has removed.

@@ -164,8 +164,13 @@ pub(crate) trait Part: Any + Send + Sync {
     }
 
     /// Announces events that are about to come back from the quarantine or a backup, so that the part does not treat
-    /// them as new. A last call with no ids says that no more follow.
+    /// them as new.
     fn restoring<'n>(&'n self, _node: &'n Node, _ids: &'n [EventId]) -> PartFuture<'n> {
+        ready_default()
+    }
+
+    /// Runs when the events that [`restoring`](Self::restoring) has announced are stored, and no more follow.
+    fn restoring_finished<'n>(&'n self, _node: &'n Node) -> PartFuture<'n> {
         ready_default()
     }
 }

@@ -34,7 +34,7 @@ fn ids(events: &[Arc<Event>]) -> Vec<EventId> {
 /// Stores events in the destination, and returns those that it has accepted.
 ///
 /// Hooks turn new events into jobs, and must skip these old ones. So `announce_restoring` first records their ids.
-/// After its last call of this function, the caller must mark the end of the old events with `announce_restoring(&[])`.
+/// After its last call of this function, the caller must mark the end of the old events with `finish_restoring`.
 async fn store_again(node: &Node, mut events: Vec<Arc<Event>>) -> Result<Vec<Arc<Event>>> {
     if events.is_empty() {
         return Ok(events);
@@ -167,7 +167,7 @@ pub(crate) async fn carry_over(
     // Finishes the remaining work, including the deletions and bans that a running relay would do in the
     // background.
     honour_requests(previous, node).await?;
-    node.announce_restoring(&[]).await?;
+    node.finish_restoring().await?;
     node.store.finish_removals().await?;
     Moderation::new(node).carry_out_pending().await?;
     restore.count_damaged(

@@ -76,8 +76,7 @@ pub(crate) async fn adopt_key(node: &Node, secret: Vec<u8>) -> Result<(), Servic
             .await?;
         Refused::check(&node.store.insert_batch(events).await)?;
     }
-    // An empty list marks the end of the announced events.
-    node.announce_restoring(&[]).await?;
+    node.finish_restoring().await?;
 
     Ok(replace_secret(&node.coordination, RELAY_KEY, secret).await?)
 }

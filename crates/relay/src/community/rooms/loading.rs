@@ -25,7 +25,7 @@ use super::state::{RoomsState, number_of};
 use crate::{
     community::lists::SignedLists,
     kinds::{ROOM_LISTS, ROOM_RECORD},
-    node::Node,
+    node::{DamagedEvent, Node},
 };
 
 /// Parses an event. Returns `None` if it is damaged: `Event::parse` also checks that the id is the event's hash.
@@ -97,14 +97,14 @@ async fn replay(store: &dyn EventStore, own: PublicKey, stored_records: u64) -> 
 }
 
 /// Marks each room that a lost record may have changed as damaged. `damaged` has the store's damaged events of any
-/// kind, with their offsets.
-fn close_rooms(state: &mut RoomsState, lists: &SignedLists, damaged: Vec<(i64, Bytes)>) {
+/// kind.
+fn close_rooms(state: &mut RoomsState, lists: &SignedLists, damaged: Vec<DamagedEvent>) {
     // A damaged record may still show which rooms it has changed.
     let mut named = HashSet::new();
-    for (offset, json) in damaged {
+    for DamagedEvent { offset, first_bytes } in damaged {
         // A damaged event counts as a record if either its content or its kind still looks like a record's.
-        let rooms = rooms_named_in(&json);
-        if rooms.is_some() || Canonical::new(&json).kind() == ROOM_RECORD {
+        let rooms = rooms_named_in(&first_bytes);
+        if rooms.is_some() || Canonical::new(&first_bytes).kind() == ROOM_RECORD {
             state.damaged_offsets.push(offset);
         }
         named.extend(rooms.into_iter().flatten());

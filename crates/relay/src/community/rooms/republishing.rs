@@ -39,7 +39,7 @@ pub(super) async fn republish(node: &Node, went_back: bool) -> Result<(), Servic
             Refused::check(&node.store.insert_batch(part.to_vec()).await)?;
         }
     }
-    Ok(node.announce_restoring(&[]).await?)
+    Ok(node.finish_restoring().await?)
 }
 
 /// Signs a notice (kind 9000) for each member whose latest one is gone. Without it, a client concludes that

@@ -103,9 +103,8 @@ impl Moderation<'_> {
             }
         }
 
-        // An empty list announces that the restore is over.
         if is_lifted && slice.is_empty() {
-            self.node.restore_quarantined(Vec::new()).await?;
+            self.node.finish_restoring_quarantined().await?;
         }
         Ok(!slice.is_empty())
     }

@@ -101,8 +101,7 @@ async fn bring_back_once(node: &Node) -> Result<u64, Error> {
         for slice in ids.chunks(SLICE) {
             events += restore(node, slice).await?;
         }
-        // An empty list announces that the restore is over.
-        node.restore_quarantined(Vec::new()).await.map_err(engine_error)?;
+        node.finish_restoring_quarantined().await.map_err(engine_error)?;
 
         let at = node.clock.now();
         node.publish([Record::Returned { case, events, at }])

@@ -144,7 +144,7 @@ pub(crate) async fn merge(
     if other_settings.own_key.is_some() && other_settings.own_key == node.snapshot().own_key {
         honour_requests(source, node).await?;
     }
-    node.announce_restoring(&[]).await?;
+    node.finish_restoring().await?;
 
     for part in &node.extensions.parts {
         part.merge(&restore, is_same_relay).await?;
