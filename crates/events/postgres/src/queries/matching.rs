@@ -120,7 +120,7 @@ impl QueryExecutor<'_> {
     }
 
     /// Returns `true` unless the event was stored after the query began, or is hidden as expired.
-    fn is_visible(&self, key: Key, stored: &Stored, as_of: i64) -> bool {
+    pub(super) fn is_visible(&self, key: Key, stored: &Stored, as_of: i64) -> bool {
         let is_hidden = self
             .expired_by
             .zip(stored.expires)
