@@ -1,17 +1,17 @@
 //! The state of a mirror that an app controls, and how it follows the app's changes of its filters (SYNC-*).
 //!
-//! A client is interrupted all the time and changes its filters, so it asks only for what its [`Checkpoint`] lacks.
+//! A client is interrupted all the time and changes its filters, so it asks only for what its [`Coverage`] lacks.
 //!
 //! A change of the download filters takes effect in three stages:
 //!
 //! 1. `apply_settings` puts them into [`State::filters`], and cuts the unfinished tasks down to them.
 //! 2. `change_subscriptions` puts them into `subscribed`, once the previous change is complete.
-//! 3. When their subscriptions are open, `planning.rs` adds tasks for their history, and records them in the checkpoint.
+//! 3. When their subscriptions are open, `planning.rs` adds tasks for their history, and records them in the coverage.
 //!
 //! Deletion requests (NIP-09) do not match the filters of the events that they delete. So a client has one more
 //! subscription for new requests, and has tasks that look up older ones.
 
-mod checkpoint;
+mod coverage;
 mod deletions;
 pub(crate) mod delivery;
 pub(crate) mod handle;
@@ -26,7 +26,7 @@ use esker_events_api::{Clock, EventStore, LogPosition};
 use esker_nostr::Filter;
 use tokio::sync::watch;
 
-pub(crate) use self::checkpoint::Checkpoint;
+pub(crate) use self::coverage::Coverage;
 use self::{
     deletions::DeletionWatch,
     delivery::Deliveries,
@@ -47,7 +47,7 @@ const MAX_HASTY_RETRIES: u32 = 3;
 
 /// The state of a client's mirror. Its download filters are [`State::filters`].
 pub(crate) struct Client {
-    /// The name that distinguishes this mirror's saved checkpoint.
+    /// The name that distinguishes this mirror's saved position.
     pub(crate) name: String,
     comparison_interval: Duration,
     settings: SettingsReceiver,
@@ -58,7 +58,7 @@ pub(crate) struct Client {
     pub(crate) uploads: Vec<Filter>,
     /// The download filters that the subscriptions were last changed to.
     pub(crate) subscribed: Vec<Filter>,
-    /// True if the subscriptions or the checkpoint may lag behind the download filters.
+    /// True if the subscriptions or the coverage may lag behind the download filters.
     pub(crate) has_new_downloads: bool,
     has_ignored_search: bool,
     pub(crate) deletions: DeletionWatch,
@@ -67,8 +67,8 @@ pub(crate) struct Client {
 
     pub(crate) following: Following,
     /// True if the store was restored or has failed over, so that a full comparison is yet to be planned.
-    pub(crate) distrusts_log: bool,
-    pub(crate) checkpoint: Checkpoint,
+    pub(crate) has_lost_log_position: bool,
+    pub(crate) coverage: Coverage,
     pub(crate) last_save: LastSave,
 }
 
@@ -91,8 +91,8 @@ impl Client {
             deletions: DeletionWatch::default(),
             short_connections: 0,
             following,
-            distrusts_log: false,
-            checkpoint: Checkpoint::default(),
+            has_lost_log_position: false,
+            coverage: Coverage::default(),
             last_save: LastSave::default(),
         }
     }
@@ -245,22 +245,22 @@ impl Client {
             self.short_connections = 0;
         }
         if wants_comparison {
-            self.checkpoint.make_comparison_due();
+            self.coverage.make_comparison_due();
         }
 
         self.has_ignored_search = settings.drop_searches();
         self.uploads = settings.uploads;
         self.follow_log(position, &settings.downloads);
 
-        // A filter that the app has dropped, even briefly, leaves the checkpoint. The app may have deleted its events.
+        // A filter that the app has dropped, even briefly, leaves the coverage. The app may have deleted its events.
         for downloads in replaced_downloads.iter().chain([&settings.downloads]) {
-            self.checkpoint.forget_dropped(downloads);
+            self.coverage.forget_dropped(downloads);
         }
         if !replaced_downloads.is_empty() || state.filters != settings.downloads {
             state.filters = settings.downloads;
             self.has_new_downloads = true;
         }
-        // The end of a catch-up saves the checkpoint, which may have changed even if no task follows.
+        // The end of a catch-up saves the coverage, which may have changed even if no task follows.
         state.is_catching_up = true;
 
         if reconnects {
@@ -282,7 +282,7 @@ impl Client {
         }
     }
 
-    /// Narrows each task that reaches beyond the current filters, and takes the cancelled part out of the checkpoint.
+    /// Narrows each task that reaches beyond the current filters, and takes the cancelled part out of the coverage.
     /// The tasks that are still wanted in full keep their progress.
     fn cancel_unwanted_tasks(&mut self, state: &mut State) {
         // If the current task is about to change, discard its work in progress.
@@ -303,10 +303,10 @@ impl Client {
 
             let origin = task.origin.as_deref();
             let wanted = if task.direction == Direction::Up {
-                self.checkpoint.restrict_uploads(&self.uploads, origin);
+                self.coverage.restrict_uploads(&self.uploads, origin);
                 &self.uploads
             } else {
-                self.checkpoint.restrict_downloads(&state.filters, origin);
+                self.coverage.restrict_downloads(&state.filters, origin);
                 self.has_new_downloads = true;
                 &state.filters
             };

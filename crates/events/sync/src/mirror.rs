@@ -60,7 +60,7 @@ impl Mirror {
         }
     }
 
-    pub(crate) fn distrust_log(&mut self) {
+    pub(crate) fn note_lost_log_position(&mut self) {
         self.is_stale = true;
         self.next_pass = 0;
     }

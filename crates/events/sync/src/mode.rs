@@ -86,11 +86,11 @@ impl Mode {
     }
 
     /// Makes a pass due at once, because the store's log does not tell what has changed.
-    pub(crate) fn distrust_log(&mut self) {
+    pub(crate) fn note_lost_log_position(&mut self) {
         match self {
             Self::OneShot => {}
-            Self::Mirror(mirror) => mirror.distrust_log(),
-            Self::Client(client) => client.distrusts_log = true,
+            Self::Mirror(mirror) => mirror.note_lost_log_position(),
+            Self::Client(client) => client.has_lost_log_position = true,
         }
     }
 

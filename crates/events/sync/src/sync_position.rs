@@ -13,7 +13,7 @@ use sha2::{Digest as _, Sha256};
 use crate::{
     Direction, Error, Synchronisation,
     catch_up::{Purpose, Task},
-    client::{Checkpoint, sets},
+    client::{Coverage, sets},
     following::Following,
     holding::DECLINED_AS_PRIVATE,
     mode::Mode,
@@ -64,8 +64,8 @@ struct SyncPosition {
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Details {
     /// A client's filters whose events are already transferred or have a task.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    checkpoint: Option<Checkpoint>,
+    #[serde(rename = "checkpoint", skip_serializing_if = "Option::is_none")]
+    coverage: Option<Coverage>,
     /// The purpose of each entry of `tasks`, such as fetching deletion requests.
     purposes: Vec<Purpose>,
 }
@@ -126,7 +126,7 @@ impl Synchronisation<'_> {
             .and_then(|saved| serde_json::from_slice(saved).ok())
             .unwrap_or_default();
 
-        let Details { checkpoint, purposes } = sync_position.details;
+        let Details { coverage, purposes } = sync_position.details;
         let task = |((filter, only_uploads), purpose): (&(String, bool), Purpose)| {
             // Each task of a client has one direction, and only tasks for events upload.
             let direction = if *only_uploads {
@@ -150,7 +150,7 @@ impl Synchronisation<'_> {
         };
 
         if let Mode::Client(client) = &mut self.mode {
-            client.checkpoint = checkpoint.unwrap_or_default();
+            client.coverage = coverage.unwrap_or_default();
             client.last_save.log_position.clone_from(&sync_position.position);
             for task in &mut tasks {
                 task.filter = sets::normalise(task.filter.clone());
@@ -252,7 +252,7 @@ impl Synchronisation<'_> {
         match &self.mode {
             Mode::OneShot => {}
             Mode::Mirror(mirror) => sync_position.next_pass = mirror.next_pass,
-            Mode::Client(client) => sync_position.details.checkpoint = Some(client.checkpoint.clone()),
+            Mode::Client(client) => sync_position.details.coverage = Some(client.coverage.clone()),
         }
 
         // Every download advances the log position. That alone is no reason to write a client's long filters again.

@@ -54,8 +54,13 @@ pub(crate) fn is_deletable(kind: u16) -> bool {
     !kind::is_ephemeral(kind) && !matches!(kind, kind::DELETION | kind::VANISH)
 }
 
-/// The task that looks up the deletion requests for the stored events of a filter, from a time on.
-pub(crate) fn lookup_task(filter: &Filter, since: i64) -> Task {
+/// The task that looks up the deletion requests of any date for the stored events of a filter.
+pub(crate) fn lookup_task(filter: &Filter) -> Task {
+    lookup_task_since(filter, 0)
+}
+
+/// Like [`lookup_task`], but asks by author only for the requests from a time on.
+pub(crate) fn lookup_task_since(filter: &Filter, since: i64) -> Task {
     let unlimited = Filter {
         limit: None,
         ..filter.clone()
@@ -95,7 +100,7 @@ impl Options {
         let requests = self.withdrawals_for(filter)?;
         // A lookup spares a small selection from reading the requests of the whole relay.
         Some(if requests.authors.is_none() && is_selective(filter) {
-            lookup_task(filter, 0)
+            lookup_task(filter)
         } else {
             let since = filter.since;
             request_task(Filter { since, ..requests })
@@ -157,7 +162,7 @@ pub(crate) async fn expand_lookup(
         // that second, and the next lookup continues before it.
         let second = Canonical::new(oldest).created_at();
         events = store.query([filter.clone().since(second)].into()).await?;
-        tasks.push(lookup_task(&filter.clone().until(second - 1), since));
+        tasks.push(lookup_task_since(&filter.clone().until(second - 1), since));
     }
 
     // Sort the events into those that may be named (`ids` and `addresses`), and those that are covered through

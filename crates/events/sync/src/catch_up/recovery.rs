@@ -355,7 +355,7 @@ impl Synchronisation<'_> {
             && task.direction.downloads()
         {
             // If the subscription is refused too, all events are compared again once it opens.
-            client.checkpoint.was_locked_out |= self.state.subscription.is_refused();
+            client.coverage.was_locked_out |= self.state.subscription.is_refused();
             tracing::debug!(filter = %task.filter, reason, "the relay did not serve a filter");
             self.note_possible_gap(&format!("the relay did not serve some events: {reason}"));
         } else if self.is_fetching_extra_withdrawals() && refusal.cause == RefusalCause::Permanent {

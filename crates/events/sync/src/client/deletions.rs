@@ -43,7 +43,7 @@ impl Client {
         }
         if self.deletions.refusal.take().is_some() {
             // Deletions may have been missed during the refusal, so they are looked up for events of all dates.
-            self.checkpoint.unchecked = Some((0, i64::MAX));
+            self.coverage.pending_lookup_range = Some((0, i64::MAX));
         }
         self.deletions.listening_since = None;
         self.deletions.filter = filter;
@@ -64,8 +64,8 @@ impl Client {
         // The client may have missed the request if it was not listening yet when the event was created, or if it has
         // discarded a request of this owner. `discarded_authors` is a set of ids, so the public key is wrapped as one.
         if !has_listened || self.deletions.discarded_authors.has(EventId(event.owner().0)) {
-            let (oldest, newest) = self.checkpoint.unchecked.unwrap_or((time, time));
-            self.checkpoint.unchecked = Some((oldest.min(time), newest.max(time)));
+            let (oldest, newest) = self.coverage.pending_lookup_range.unwrap_or((time, time));
+            self.coverage.pending_lookup_range = Some((oldest.min(time), newest.max(time)));
         }
     }
 

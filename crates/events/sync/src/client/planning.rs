@@ -3,7 +3,7 @@
 //! A *gap* is a time without an open subscription, and begins at `State::contact`. A *lookup* is a task that asks the
 //! relay for the deletion requests that name stored events.
 //!
-//! Only the filters that the checkpoint lacks need their whole history. A *full comparison* discards the checkpoint, and
+//! Only the filters that the [`Coverage`] lacks need their whole history. A *full comparison* discards the coverage, and
 //! so goes through all events again.
 
 use std::{mem, ops::Range, slice, sync::Arc};
@@ -11,8 +11,8 @@ use std::{mem, ops::Range, slice, sync::Arc};
 use esker_nostr::{Filter, kind};
 
 use super::{
-    Checkpoint, Client,
-    checkpoint::{DownloadPlan, FilterAddition},
+    Client, Coverage,
+    coverage::{DownloadPlan, FilterAddition},
     sets,
 };
 use crate::{
@@ -45,8 +45,8 @@ impl Client {
         state.subscription.has_gap = !state.subscription.is_open();
 
         // Downloads were given up while the relay refused everything, and it accepts requests again.
-        if self.checkpoint.was_locked_out && state.subscription.is_open() {
-            self.checkpoint.make_comparison_due();
+        if self.coverage.was_locked_out && state.subscription.is_open() {
+            self.coverage.make_comparison_due();
         }
 
         if self.is_comparison_due(state, now) {
@@ -60,16 +60,16 @@ impl Client {
     pub(crate) fn plan_pass(&mut self, state: &mut State, now: i64) {
         let has_left_out = has_left_out_events(state);
 
-        let checkpoint = &mut self.checkpoint;
-        if mem::take(&mut self.distrusts_log) {
-            checkpoint.make_comparison_due();
+        let coverage = &mut self.coverage;
+        if mem::take(&mut self.has_lost_log_position) {
+            coverage.make_comparison_due();
         }
         // Events that were left out are retried by an early comparison, after a pause that doubles.
         if has_left_out && state.catch_up.is_done() {
-            let pause = HOUR << checkpoint.retries.min(MAX_DOUBLINGS);
-            checkpoint.retry_at.get_or_insert(now + pause);
+            let pause = HOUR << coverage.retries.min(MAX_DOUBLINGS);
+            coverage.retry_at.get_or_insert(now + pause);
         } else if !has_left_out && state.outbox.len() == 0 {
-            checkpoint.retry_at = None;
+            coverage.retry_at = None;
         }
 
         if !state.is_listening() {
@@ -93,13 +93,17 @@ impl Client {
     /// Once all tasks are done, adds lookups for the stored events that did not come from this relay, which may have
     /// deletion requests for them.
     fn plan_lookups(&mut self, state: &mut State) {
-        let Some((oldest, newest)) = self.checkpoint.unchecked.take_if(|_| state.catch_up.is_done()) else {
+        let Some((oldest, newest)) = self
+            .coverage
+            .pending_lookup_range
+            .take_if(|_| state.catch_up.is_done())
+        else {
             return;
         };
 
         for filter in state.filters.clone() {
             let until = filter.until.unwrap_or(newest).min(newest);
-            let lookup = withdrawals::lookup_task(&not_before(filter.clone(), oldest).until(until), 0);
+            let lookup = withdrawals::lookup_task(&not_before(filter.clone(), oldest).until(until));
             add_task(&mut state.catch_up, lookup.serving(&Arc::new(filter)));
         }
     }
@@ -113,24 +117,24 @@ impl Client {
         // A comparison more than `OVERLAP` seconds in the future is not recent. It means that the clock was wrong, and
         // so were the times of contact.
         let is_recent = |time: i64| (-OVERLAP..interval).contains(&(now - time));
-        let is_due = !self.checkpoint.compared_at.is_some_and(is_recent)
-            || self.checkpoint.retry_at.is_some_and(|time| time <= now);
+        let is_due = !self.coverage.compared_at.is_some_and(is_recent)
+            || self.coverage.retry_at.is_some_and(|time| time <= now);
         let is_first_contact = state.contact.is_none();
         is_first_contact || is_due && state.catch_up.is_done()
     }
 
-    /// Empties the checkpoint and the record of failures, and plans all filters from the beginning.
+    /// Empties the coverage and the record of failures, and plans all filters from the beginning.
     fn begin_full_comparison(&mut self, state: &mut State, now: i64) {
         // The stack is about to change, so the current task drops its work in progress.
         state.restart_task();
         let has_left_out = has_left_out_events(state);
 
         let retries = if has_left_out {
-            self.checkpoint.retries + 1
+            self.coverage.retries + 1
         } else {
             0
         };
-        self.checkpoint = Checkpoint::for_comparison(now, retries);
+        self.coverage = Coverage::for_comparison(now, retries);
 
         // Forget which events the relay has accepted or refused, so that they can be sent again.
         self.following.delivered = Seen::default();
@@ -146,7 +150,7 @@ impl Client {
     /// Adds tasks for the stored events that only the newly added upload filters match. The events of the earlier
     /// filters are found through the change log.
     pub(super) fn plan_added_uploads(&mut self, state: &mut State) {
-        for FilterAddition { part, origin } in self.checkpoint.cover_uploads(&self.uploads) {
+        for FilterAddition { part, origin } in self.coverage.cover_uploads(&self.uploads) {
             // The new task must not skip the events that earlier tasks have found.
             state.catch_up.forget_found();
             state
@@ -159,7 +163,7 @@ impl Client {
     /// because their subscription has had no gap.
     pub(super) fn plan_added_downloads(&mut self, state: &mut State, now: i64) {
         for FilterAddition { part, origin } in self.cover_downloads(state, now).added {
-            let lookup = withdrawals::lookup_task(&part, 0);
+            let lookup = withdrawals::lookup_task(&part);
             state.catch_up.forget_found();
             state
                 .catch_up
@@ -168,7 +172,7 @@ impl Client {
         }
     }
 
-    /// Records the download filters in the checkpoint, as far as they are subscribed to. Returns the parts that are new
+    /// Records the download filters in the coverage, as far as they are subscribed to. Returns the parts that are new
     /// to it (`added`), and the filters that it had at least in part (`resumed`). The caller must add tasks for the new
     /// parts.
     fn cover_downloads(&mut self, state: &State, now: i64) -> DownloadPlan {
@@ -177,7 +181,7 @@ impl Client {
 
         let subscribed = |filter| sets::restrict(filter, &self.subscribed);
         let filters: Vec<_> = state.filters.iter().flat_map(subscribed).collect();
-        self.checkpoint.cover_downloads(&filters)
+        self.coverage.cover_downloads(&filters)
     }
 
     /// Adds tasks for the whole history of the added filters, and for the gap of the resumed ones. Every event then has
@@ -195,7 +199,7 @@ impl Client {
         for FilterAddition { part, origin } in plan.added.into_iter().rev() {
             add_task(
                 &mut state.catch_up,
-                withdrawals::lookup_task(&part, 0).serving(&origin),
+                withdrawals::lookup_task(&part).serving(&origin),
             );
             add_task(
                 &mut state.catch_up,
@@ -219,11 +223,11 @@ impl Client {
             // requests.
             let are_few = requests.authors.is_some() || gap.end - gap.start <= SHORT_GAP;
             let task = if self.deletions.refusal.is_some() {
-                withdrawals::lookup_task(&filter, 0)
+                withdrawals::lookup_task(&filter)
             } else if are_few {
                 withdrawals::request_task(not_before(requests, since))
             } else {
-                withdrawals::lookup_task(&filter, since)
+                withdrawals::lookup_task_since(&filter, since)
             };
             add_task(catch_up, task.serving(&origin));
         }

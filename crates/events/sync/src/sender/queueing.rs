@@ -18,7 +18,7 @@ impl Synchronisation<'_> {
         let notices = following.take_notices();
         if notices.has_failed_over {
             tracing::warn!("the store has failed over, so all events are compared again");
-            self.mode.distrust_log();
+            self.mode.note_lost_log_position();
         }
 
         // An ephemeral event is of no use later, so it is dropped if it cannot be sent now.
@@ -38,7 +38,7 @@ impl Synchronisation<'_> {
             };
             match following.read_log(!self.state.outbox.is_full()).await? {
                 Some(LogPage::Changes(changes)) => self.queue_accepted(&changes),
-                Some(LogPage::Skipped) => self.mode.distrust_log(),
+                Some(LogPage::Skipped) => self.mode.note_lost_log_position(),
                 None => break,
             }
         }

@@ -1,11 +1,11 @@
-//! The checkpoint of a client's mirror: the filters whose events it has already transferred (SYNC-04, SYNC-05).
+//! The filters that a client's mirror has *covered*: each of their events is transferred or has a task (SYNC-04, SYNC-05).
+//! The manual calls the saved form a checkpoint.
 //!
-//! When the app's filters change, the checkpoint tells which parts are new, so that only those are transferred in full.
-//! A full comparison starts from an empty checkpoint, and so goes through all events again.
+//! When the app's filters change, the coverage tells which parts are new, so that only those are transferred in full.
+//! A full comparison starts from an empty coverage, and so goes through all events again.
 //!
-//! A filter enters the checkpoint together with the tasks that transfer it, and both are saved in one write. So every
-//! event of such a filter is either transferred or covered by a task. Code that cancels a task must take the task's
-//! part out of the checkpoint.
+//! A filter enters the coverage together with the tasks that transfer it, and both are saved in one write. Code that
+//! cancels a task must take the task's part out of the coverage.
 
 use std::{mem, slice, sync::Arc};
 
@@ -14,9 +14,10 @@ use serde::{Deserialize, Serialize};
 
 use super::sets;
 
+/// The covered filters, and the times for checking them again. The stored field names must not change.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Checkpoint {
+pub(crate) struct Coverage {
     /// The filters whose events, up to the last contact, are stored or have a task.
     #[serde(with = "filters_as_text")]
     downloaded: Vec<Filter>,
@@ -32,7 +33,8 @@ pub(crate) struct Checkpoint {
     pub(super) retries: u32,
     /// The oldest and newest `created_at` of the stored events that did not come from this relay, and for which the
     /// relay must still be asked whether it has deletion requests.
-    pub(super) unchecked: Option<(i64, i64)>,
+    #[serde(rename = "unchecked")]
+    pub(super) pending_lookup_range: Option<(i64, i64)>,
     /// True if a download was given up while the relay also refused to subscribe.
     /// A full comparison is then due once a subscription opens.
     pub(crate) was_locked_out: bool,
@@ -63,8 +65,8 @@ fn additions(filter: &Filter, parts: Vec<Filter>) -> impl Iterator<Item = Filter
     })
 }
 
-impl Checkpoint {
-    /// Returns the checkpoint for the start of a full comparison, in which no filter counts as transferred.
+impl Coverage {
+    /// Returns the coverage for the start of a full comparison, in which no filter counts as transferred.
     pub(super) fn for_comparison(now: i64, retries: u32) -> Self {
         Self {
             compared_at: Some(now),
