@@ -17,10 +17,11 @@ pub(crate) mod delivery;
 pub(crate) mod handle;
 mod planning;
 pub(crate) mod reconnection;
+mod scheduling;
 pub(crate) mod sets;
 mod settings;
 
-use std::{mem, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use esker_events_api::{Clock, EventStore, LogPosition};
 use esker_nostr::Filter;
@@ -33,12 +34,7 @@ use self::{
     settings::{Settings, SettingsReceiver, SettingsUpdate},
 };
 use crate::{
-    Direction, Error, Failure,
-    catch_up::{Purpose, Task},
-    following::Following,
-    state::State,
-    subscription::POLLED,
-    sync_position::LastSave,
+    Error, Failure, following::Following, state::State, subscription::POLLED, sync_position::LastSave,
 };
 
 /// The most consecutive short connections on which refused work is retried. That work may be why the relay hangs
@@ -281,61 +277,6 @@ impl Client {
             self.following.follow_log(position, &followed);
         }
     }
-
-    /// Narrows each task that reaches beyond the current filters, and takes the cancelled part out of the coverage.
-    /// The tasks that are still wanted in full keep their progress.
-    fn cancel_unwanted_tasks(&mut self, state: &mut State) {
-        // If the current task is about to change, discard its work in progress.
-        if state
-            .catch_up
-            .tasks
-            .last()
-            .is_some_and(|task| !self.is_wanted(&state.filters, task))
-        {
-            state.restart_task();
-        }
-
-        for task in mem::take(&mut state.catch_up.tasks) {
-            if self.is_wanted(&state.filters, &task) {
-                state.catch_up.tasks.push(task);
-                continue;
-            }
-
-            let origin = task.origin.as_deref();
-            let wanted = if task.direction == Direction::Up {
-                self.coverage.restrict_uploads(&self.uploads, origin);
-                &self.uploads
-            } else {
-                self.coverage.restrict_downloads(&state.filters, origin);
-                self.has_new_downloads = true;
-                &state.filters
-            };
-            let pieces = sets::restrict(&task.filter, wanted);
-            state
-                .catch_up
-                .tasks
-                .extend(pieces.into_iter().map(|piece| task.with(piece)));
-        }
-    }
-
-    /// Returns `true` if the current filters still ask for all events of a task.
-    fn is_wanted(&self, downloads: &[Filter], task: &Task) -> bool {
-        let wanted = if task.direction == Direction::Up {
-            &self.uploads
-        } else {
-            downloads
-        };
-        let is_covered = |filter: &Filter| sets::difference(filter, wanted).is_empty();
-        match task.purpose {
-            // A task that reads deletion requests cannot be compared with the filters, so it stays while any is left.
-            Purpose::Deletions => !wanted.is_empty(),
-            // The task of a filter with a limit changes its own filter as it progresses. So a task is also wanted if
-            // its origin, the app's filter that it serves, is covered.
-            Purpose::Events | Purpose::Messages | Purpose::DeletionLookup { .. } => {
-                is_covered(&task.filter) || task.origin.as_deref().is_some_and(is_covered)
-            }
-        }
-    }
 }
 
 #[cfg(test)]
@@ -345,7 +286,7 @@ mod tests {
     use esker_testing::relay::{Script, ScriptedRelay};
 
     use super::{reconnection::ReconnectRequests, *};
-    use crate::{Connection, Phase, Status, Synchronisation, mode::Mode};
+    use crate::{Connection, Direction, Phase, Status, Synchronisation, mode::Mode};
 
     /// The app may call at any moment, also between the step that applies its settings and the next status.
     #[tokio::test]

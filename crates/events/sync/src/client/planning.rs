@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     Direction, Seen,
-    catch_up::{CatchUp, Purpose, Task},
+    catch_up::Task,
     state::State,
     subscription::{CONTACT_STEP, OVERLAP},
     withdrawals,
@@ -104,7 +104,9 @@ impl Client {
         for filter in state.filters.clone() {
             let until = filter.until.unwrap_or(newest).min(newest);
             let lookup = withdrawals::lookup_task(&not_before(filter.clone(), oldest).until(until));
-            add_task(&mut state.catch_up, lookup.serving(&Arc::new(filter)));
+            state
+                .catch_up
+                .add_unless_planned(lookup.serving(&Arc::new(filter)));
         }
     }
 
@@ -125,11 +127,7 @@ impl Client {
 
     /// Empties the coverage and the record of failures, and plans all filters from the beginning.
     fn begin_full_comparison(&mut self, state: &mut State, now: i64) {
-        // The stack is about to change, so the current task drops its work in progress.
-        state.restart_task();
-        let has_left_out = has_left_out_events(state);
-
-        let retries = if has_left_out {
+        let retries = if has_left_out_events(state) {
             self.coverage.retries + 1
         } else {
             0
@@ -140,8 +138,7 @@ impl Client {
         self.following.delivered = Seen::default();
         state.forget_refusals();
         state.forget_failed_downloads();
-        let was_interrupted = false;
-        state.catch_up.start_over(was_interrupted);
+        state.discard_tasks();
 
         self.plan_added_uploads(state);
         self.plan_downloads(state, now);
@@ -151,24 +148,15 @@ impl Client {
     /// filters are found through the change log.
     pub(super) fn plan_added_uploads(&mut self, state: &mut State) {
         for FilterAddition { part, origin } in self.coverage.cover_uploads(&self.uploads) {
-            // The new task must not skip the events that earlier tasks have found.
-            state.catch_up.forget_found();
-            state
-                .catch_up
-                .enqueue(Task::new(part, Direction::Up).serving(&origin));
+            state.add_without_interrupting([Task::new(part, Direction::Up).serving(&origin)]);
         }
     }
 
     /// Adds a download and a lookup for each newly added part of the download filters. The other parts need no task,
     /// because their subscription has had no gap.
     pub(super) fn plan_added_downloads(&mut self, state: &mut State, now: i64) {
-        for FilterAddition { part, origin } in self.cover_downloads(state, now).added {
-            let lookup = withdrawals::lookup_task(&part);
-            state.catch_up.forget_found();
-            state
-                .catch_up
-                .enqueue(Task::new(part, Direction::Down).serving(&origin));
-            state.catch_up.enqueue(lookup.serving(&origin));
+        for addition in self.cover_downloads(state, now).added {
+            state.add_without_interrupting(history_tasks(addition));
         }
     }
 
@@ -187,60 +175,55 @@ impl Client {
     /// Adds tasks for the whole history of the added filters, and for the gap of the resumed ones. Every event then has
     /// a task, so `contact` advances to the present.
     fn plan_downloads(&mut self, state: &mut State, now: i64) {
-        state.restart_task();
-        let plan = self.cover_downloads(state, now);
+        let DownloadPlan { added, resumed } = self.cover_downloads(state, now);
         let gap_start = state.contact.replace(now).unwrap_or(now).min(now);
 
-        // A task whose last step has failed may be why the relay hung up. It is put back on top below, because the
-        // progress of other tasks would reset its count of attempts, and it would never be split into smaller requests.
-        let failing = state.catch_up.take_failing_task();
-
         // The last task runs first, so adding in reverse keeps the order of the app's filters.
-        for FilterAddition { part, origin } in plan.added.into_iter().rev() {
-            add_task(
-                &mut state.catch_up,
-                withdrawals::lookup_task(&part).serving(&origin),
-            );
-            add_task(
-                &mut state.catch_up,
-                Task::new(part, Direction::Down).serving(&origin),
-            );
-        }
-
-        for filter in plan.resumed.into_iter().rev() {
-            self.plan_gap(&mut state.catch_up, filter, gap_start..now);
-        }
-        state.catch_up.tasks.extend(failing);
+        let histories = added.into_iter().rev().flat_map(history_tasks);
+        let gaps = resumed
+            .into_iter()
+            .rev()
+            .flat_map(|filter| self.gap_tasks(filter, gap_start..now));
+        state.interrupt_with(histories.chain(gaps));
     }
 
-    /// Adds tasks for the events of a filter that the relay received during a gap, and for their deletion requests.
-    fn plan_gap(&self, catch_up: &mut CatchUp, filter: Filter, gap: Range<i64>) {
+    /// Returns the tasks for the events of a filter that the relay received during a gap, and for their deletion requests.
+    fn gap_tasks(&self, filter: Filter, gap: Range<i64>) -> impl Iterator<Item = Task> + use<> {
         let since = gap.start - OVERLAP;
         let origin = Arc::new(filter.clone());
-        if let Some(requests) = withdrawals::requests_for(slice::from_ref(&filter)) {
-            // Reading all deletion requests of the gap is cheap if the filter names authors or the gap is short.
-            // Otherwise a lookup is used. It covers all time if the relay refuses the subscription for deletion
-            // requests.
-            let are_few = requests.authors.is_some() || gap.end - gap.start <= SHORT_GAP;
-            let task = if self.deletions.refusal.is_some() {
-                withdrawals::lookup_task(&filter)
-            } else if are_few {
-                withdrawals::request_task(not_before(requests, since))
-            } else {
-                withdrawals::lookup_task_since(&filter, since)
-            };
-            add_task(catch_up, task.serving(&origin));
-        }
+        let download_since = |filter, time| Task::new(not_before(filter, time), Direction::Down);
+
+        let deletions = self.gap_deletions_task(&filter, gap);
         // A gift wrap that arrived in the gap may be dated before it.
-        if let Some(gift_wraps) = gift_wraps_of(&filter) {
-            let gift_wraps = not_before(gift_wraps, since - GIFT_WRAP_BACKDATING);
-            add_task(catch_up, Task::new(gift_wraps, Direction::Down).serving(&origin));
-        }
-        add_task(
-            catch_up,
-            Task::new(not_before(filter, since), Direction::Down).serving(&origin),
-        );
+        let gift_wraps =
+            gift_wraps_of(&filter).map(|part| download_since(part, since - GIFT_WRAP_BACKDATING));
+        let events = download_since(filter, since);
+
+        let tasks = deletions.into_iter().chain(gift_wraps).chain([events]);
+        tasks.map(move |task| task.serving(&origin))
     }
+
+    /// Returns the task for the deletion requests that were missed during a gap, if the filter's events can have any.
+    fn gap_deletions_task(&self, filter: &Filter, gap: Range<i64>) -> Option<Task> {
+        let requests = withdrawals::requests_for(slice::from_ref(filter))?;
+        let since = gap.start - OVERLAP;
+        let are_few = requests.authors.is_some() || gap.end - gap.start <= SHORT_GAP;
+        Some(if self.deletions.refusal.is_some() {
+            // Without their subscription, requests were also missed before the gap.
+            withdrawals::lookup_task(filter)
+        } else if are_few {
+            withdrawals::request_task(not_before(requests, since))
+        } else {
+            withdrawals::lookup_task_since(filter, since)
+        })
+    }
+}
+
+/// Returns the tasks for the whole history of an added filter: its download, and the lookup of its deletion requests.
+fn history_tasks(FilterAddition { part, origin }: FilterAddition) -> [Task; 2] {
+    let lookup = withdrawals::lookup_task(&part);
+    let download = Task::new(part, Direction::Down);
+    [download, lookup].map(|task| task.serving(&origin))
 }
 
 /// Returns `true` if any event was *left out*: it may be missing, or was refused, unavailable or invalid.
@@ -249,27 +232,6 @@ fn has_left_out_events(state: &State) -> bool {
     !state.catch_up.possible_gaps.is_empty()
         || !state.status.refused.is_empty()
         || figures.unavailable + figures.invalid > 0
-}
-
-/// Adds a task, unless an unfinished one contains it. A task for events goes on top of the stack. A task for
-/// deletion requests goes to the bottom, because they are kept only if their targets are stored.
-fn add_task(catch_up: &mut CatchUp, task: Task) {
-    let tasks = &mut catch_up.tasks;
-    // A *plain* filter can be intersected with others, for example because it has no limit. If the app drops a
-    // filter, its tasks are cut down to what the remaining plain filters need. So only a task with a plain origin
-    // may rely on a task with another origin.
-    let is_plain = task.origin.as_deref().is_none_or(sets::is_plain);
-    let is_planned = tasks.iter().any(|other| {
-        other.direction == task.direction
-            && other.purpose == task.purpose
-            && (is_plain || other.origin == task.origin)
-            && sets::contains(&other.filter, &task.filter)
-    });
-    match task.purpose {
-        _ if is_planned => {}
-        Purpose::Events | Purpose::Messages => tasks.push(task),
-        Purpose::Deletions | Purpose::DeletionLookup { .. } => tasks.insert(0, task),
-    }
 }
 
 /// Raises a filter's `since` to at least `time`.
