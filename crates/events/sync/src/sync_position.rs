@@ -3,7 +3,7 @@
 //! The position never runs ahead of the store, because received events are stored before it is saved. A
 //! crash can therefore repeat work, but cannot skip any.
 
-use std::iter::repeat;
+use std::{iter::repeat, mem};
 
 use esker_events_api::LogPosition;
 use esker_nostr::{EventId, Filter};
@@ -17,6 +17,7 @@ use crate::{
     following::Following,
     holding::DECLINED_AS_PRIVATE,
     mode::Mode,
+    state::State,
 };
 
 /// What the store has of the sync position.
@@ -33,6 +34,20 @@ pub(crate) struct SavedPosition {
 pub(crate) struct LastSave {
     log_position: Option<String>,
     delivered_events: u64,
+}
+
+impl LastSave {
+    /// Returns `true` if no event was uploaded since this save, and the rest of `current` is as it was saved. It leaves
+    /// `current` unchanged.
+    fn differs_at_most_in_log_position(&self, current: &mut SyncPosition, state: &State) -> bool {
+        if self.delivered_events != state.status.figures.sent {
+            return false;
+        }
+        let log_position = mem::replace(&mut current.position, self.log_position.clone());
+        let is_unchanged = serde_json::to_vec(&*current).ok() == state.saved.json;
+        current.position = log_position;
+        is_unchanged
+    }
 }
 
 /// The stored form, whose field names must not change. It is saved as one value, so its parts agree after a
@@ -178,41 +193,94 @@ impl Synchronisation<'_> {
 
     /// Saves the work that is left, once all events that have arrived are stored.
     pub(crate) async fn save_sync_position(&mut self) -> Result<(), Error> {
-        let is_continuous = self.mode.is_continuous();
-        // A mirror always needs a position. A one-shot sync needs one only while it has tasks left and has read the
-        // relay page by page (`has_paged`), because a new reconciliation skips the finished work anyway.
-        let is_needed = is_continuous || self.state.catch_up.pass.has_paged && !self.state.catch_up.is_done();
-        // If no position is needed but the store has an earlier one, go on to replace or delete it.
-        if !self.keeps_position()
-            || !self.state.saved.is_loaded
-            || !is_needed && self.state.saved.json.is_none()
-        {
+        if !self.has_position_to_update() {
             return Ok(());
         }
-
         self.store_arrived().await?;
 
-        // The counts of refused, unavailable and invalid events are not saved, so a possible gap stands in for them
-        // after a restart. The refused events in `retried` do not count, because a client saves their ids and sends
-        // them again.
-        let mut possible_gaps = self.state.catch_up.possible_gaps.clone();
-        let retried = if self.mode.is_client() {
+        let mut sync_position = self.current_sync_position();
+        if let Mode::Client(client) = &mut self.mode {
+            // Every download advances the log position. That alone is no reason to write a client's long filters again.
+            if client
+                .last_save
+                .differs_at_most_in_log_position(&mut sync_position, &self.state)
+            {
+                return Ok(());
+            }
+            client.last_save.delivered_events = self.state.status.figures.sent;
+            client.last_save.log_position.clone_from(&sync_position.position);
+        }
+
+        // A one-shot sync that has finished deletes its position.
+        let json = serde_json::to_vec(&sync_position)
+            .ok()
+            .filter(|_| self.mode.is_continuous() || !self.state.catch_up.is_done());
+        if json != self.state.saved.json {
+            let name = self.sync_position_key();
+            self.store.log().save_state(name, json.clone()).await?;
+            self.state.saved.json = json;
+        }
+        Ok(())
+    }
+
+    /// Returns `true` if a position is needed, or the store has an earlier one to replace or delete.
+    fn has_position_to_update(&self) -> bool {
+        let State { catch_up, saved, .. } = &self.state;
+        // A mirror always needs a position. A one-shot sync needs one only while it has tasks left and has read the
+        // relay page by page, because a new reconciliation skips the finished work anyway.
+        let is_needed = self.mode.is_continuous() || catch_up.pass.has_paged && !catch_up.is_done();
+        self.keeps_position() && saved.is_loaded && (is_needed || saved.json.is_some())
+    }
+
+    fn current_sync_position(&self) -> SyncPosition {
+        let catch_up = &self.state.catch_up;
+        let retried_uploads = if self.mode.is_client() {
             self.state.uploads_to_retry()
         } else {
             Vec::new()
         };
-        let refused = self
-            .state
-            .status
+        let doubts = self.possible_gaps_after_restart(&retried_uploads);
+        let waiting = self.state.outbox.stored_ids().chain(retried_uploads);
+        let log_position = self.mode.following().and_then(Following::position);
+
+        let mut sync_position = SyncPosition {
+            tasks: catch_up
+                .tasks
+                .iter()
+                .map(|task| (task.filter.to_string(), !task.direction.downloads()))
+                .collect(),
+            owes_upload: catch_up.owes_upload,
+            doubts,
+            waiting: waiting.map(|id| id.to_string()).collect(),
+            position: log_position.map(|position| position.to_string()),
+            contact: self.state.contact,
+            ..SyncPosition::default()
+        };
+        sync_position.details.purposes = catch_up.tasks.iter().map(|task| task.purpose).collect();
+        match &self.mode {
+            Mode::OneShot => {}
+            Mode::Mirror(mirror) => sync_position.next_pass = mirror.next_pass,
+            Mode::Client(client) => sync_position.details.coverage = Some(client.coverage.clone()),
+        }
+        sync_position
+    }
+
+    /// The counts of refused, unavailable and invalid events are not saved, so a possible gap stands in for them after a
+    /// restart. `retried_uploads` do not count, because a client saves their ids and sends them again.
+    fn possible_gaps_after_restart(&self, retried_uploads: &[EventId]) -> Vec<String> {
+        let State { catch_up, status, .. } = &self.state;
+        let refused = status
             .refused_events()
-            .saturating_sub(retried.len() as u64);
-        let left_out = refused + self.state.status.figures.unavailable + self.state.status.figures.invalid;
+            .saturating_sub(retried_uploads.len() as u64);
+        let left_out = refused + status.figures.unavailable + status.figures.invalid;
         // A mirror finds the downloads that were declined as private again in its next pass, but a one-shot sync has
         // only one.
-        let has_declined = !is_continuous && self.state.status.declined.contains_key(DECLINED_AS_PRIVATE);
+        let has_declined = !self.mode.is_continuous() && status.declined.contains_key(DECLINED_AS_PRIVATE);
         // Without tasks, a restart begins with a new pass, which finds all these events again, so there is no gap. A
         // client does not begin with such a pass.
-        let restarts_without_pass = self.mode.is_client() || !self.state.catch_up.is_done();
+        let restarts_without_pass = self.mode.is_client() || !catch_up.is_done();
+
+        let mut possible_gaps = catch_up.possible_gaps.clone();
         if (left_out > 0 || has_declined) && restarts_without_pass {
             let possible_gap = if self.mode.is_client() {
                 "some events were left out before the last restart, and the next full comparison retries them"
@@ -221,64 +289,6 @@ impl Synchronisation<'_> {
             };
             crate::status::add_possible_gap(&mut possible_gaps, possible_gap);
         }
-
-        let mut sync_position = SyncPosition {
-            tasks: self
-                .state
-                .catch_up
-                .tasks
-                .iter()
-                .map(|task| (task.filter.to_string(), !task.direction.downloads()))
-                .collect(),
-            owes_upload: self.state.catch_up.owes_upload,
-            doubts: possible_gaps,
-            waiting: self
-                .state
-                .outbox
-                .stored_ids()
-                .chain(retried)
-                .map(|id| id.to_string())
-                .collect(),
-            position: self
-                .mode
-                .following()
-                .and_then(Following::position)
-                .map(|position| position.to_string()),
-            contact: self.state.contact,
-            ..SyncPosition::default()
-        };
-        let tasks = self.state.catch_up.tasks.iter();
-        sync_position.details.purposes = tasks.map(|task| task.purpose).collect();
-        match &self.mode {
-            Mode::OneShot => {}
-            Mode::Mirror(mirror) => sync_position.next_pass = mirror.next_pass,
-            Mode::Client(client) => sync_position.details.coverage = Some(client.coverage.clone()),
-        }
-
-        // Every download advances the log position. That alone is no reason to write a client's long filters again.
-        if let Mode::Client(client) = &mut self.mode {
-            // Put the saved log position in for the comparison. Skip the write if the JSON is then unchanged and no
-            // event was uploaded. Otherwise put the new log position back.
-            let position =
-                std::mem::replace(&mut sync_position.position, client.last_save.log_position.clone());
-            let has_delivered = client.last_save.delivered_events != self.state.status.figures.sent;
-            if !has_delivered && serde_json::to_vec(&sync_position).ok() == self.state.saved.json {
-                return Ok(());
-            }
-            client.last_save.delivered_events = self.state.status.figures.sent;
-            client.last_save.log_position.clone_from(&position);
-            sync_position.position = position;
-        }
-
-        // A one-shot sync that has finished deletes its position.
-        let sync_position = serde_json::to_vec(&sync_position)
-            .ok()
-            .filter(|_| is_continuous || !self.state.catch_up.is_done());
-        if sync_position != self.state.saved.json {
-            let name = self.sync_position_key();
-            self.store.log().save_state(name, sync_position.clone()).await?;
-            self.state.saved.json = sync_position;
-        }
-        Ok(())
+        possible_gaps
     }
 }
