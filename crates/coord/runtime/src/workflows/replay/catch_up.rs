@@ -34,8 +34,33 @@ pub(super) enum OtherWork {
     None,
     /// The handler runs in another process, where such work can be neither seen nor ruled out.
     Possible,
-    /// The handler awaits a future that is not a call.
+    /// The handler runs in another process, which reports that it carries on while a wait is open (WORK-15).
+    Reported {
+        /// False if that process makes no call before it gets its next answer.
+        may_make_call: bool,
+    },
+    /// The handler awaits a future in this process that is not a call.
     Seen,
+}
+
+impl OtherWork {
+    fn is_certain(self) -> bool {
+        matches!(self, Self::Reported { .. } | Self::Seen)
+    }
+
+    /// Returns `true` if the handler may make another call without getting a permit first.
+    pub(super) fn may_make_call(self) -> bool {
+        match self {
+            Self::None => false,
+            Self::Reported { may_make_call } => may_make_call,
+            Self::Possible | Self::Seen => true,
+        }
+    }
+
+    /// Returns `true` if suspending the job would drop a future.
+    pub(super) fn is_dropped_by_sleep(self) -> bool {
+        self == Self::Seen
+    }
 }
 
 /// The reason why a permit waits.
@@ -166,7 +191,7 @@ impl ReplayProgress {
 
         // A saved value during other work may end a race and drop a branch. From then on, even unchanged code may skip
         // results, so the replay stops requiring all of them.
-        if work == OtherWork::Seen && matches!(rank, Rank::Recorded(_)) {
+        if work.is_certain() && matches!(rank, Rank::Recorded(_)) {
             self.unreached.needs_all_results = false;
         }
     }
@@ -218,7 +243,7 @@ impl ReplayProgress {
     /// report a change.
     fn limit(&self, reason: WaitReason, work: OtherWork) -> Option<Duration> {
         // Work that is only possible gets less time.
-        let (if_possible, if_seen) = match reason {
+        let (if_possible, if_certain) = match reason {
             WaitReason::Patch => (Some(SHORT_LIMIT), MEDIUM_LIMIT),
             // Once the job has its warning, a wrong report costs nothing, so these waits are short or skipped.
             WaitReason::NewStep if self.is_change_known() => (Some(SHORT_LIMIT), SHORT_LIMIT),
@@ -231,7 +256,7 @@ impl ReplayProgress {
         match work {
             OtherWork::None => None,
             OtherWork::Possible => if_possible,
-            OtherWork::Seen => Some(if_seen),
+            OtherWork::Reported { .. } | OtherWork::Seen => Some(if_certain),
         }
     }
 }

@@ -22,7 +22,7 @@ pub(crate) enum Rank {
 
 impl Rank {
     /// True if the call only decides something about the code. Such a permit neither waits for the sequencer's
-    /// `ExpectedValues`, nor removes any of them.
+    /// `UnreplayedValues`, nor removes any of them.
     pub(super) fn is_decision(self) -> bool {
         matches!(self, Self::Patch | Self::NewStep)
     }

@@ -8,7 +8,7 @@
 //! gives a permit to the call with the lowest [`Rank`]. The calls and the driver share their state in a `Sequencer`.
 //!
 //! Invariants:
-//! - No permit is given while a call is busy in the store, because that call may come back with a lower rank.
+//! - No permit is given while a call does its bookkeeping in the store, because that call may come back with a lower rank.
 //! - A call returns an error, and the job goes to sleep, only when no step's work is running.
 //! - A *stalled* call, which the handler has stopped polling, holds up neither of those.
 //!
@@ -20,7 +20,7 @@
 //!
 //! In a replay, a branch that awaits other work may ask for its saved step late, so the lowest rank may be absent. Two
 //! records show that, and let the driver wait for the branch:
-//! - [`ExpectedValues`] has the saved values that the handler has not been *given*. They only justify a short wait.
+//! - [`UnreplayedValues`] has the saved values that the handler has not been *given*. They only justify a short wait.
 //! - [`ReplayProgress`] has the saved steps that the handler has not *asked for*. Skipping those looks like changed code,
 //!   so they can justify a long wait. The sequencer only reports to it what the handler does.
 
@@ -50,12 +50,16 @@ pub(crate) use self::{
 
 #[derive(Debug, PartialEq)]
 enum CallState {
-    /// The call is active outside the step's work, for example in the store.
-    Busy,
+    /// The call runs Esker's own code, which for example reads or saves the step.
+    RunsBookkeeping,
     /// The step's work is running.
-    Working,
-    /// The call wants a permit. `will_fail` is true if it will return an error, so that it must wait until no work runs.
-    WantsPermit { rank: Rank, will_fail: bool },
+    RunsWork,
+    /// A call that will return an error waits for running work, so that the handler neither drops that work nor
+    /// compensates before it.
+    WantsPermit {
+        rank: Rank,
+        waits_for_running_work: bool,
+    },
     /// The call waits for the step with this name, which has no value yet. The job may sleep on it.
     AwaitsValue(Name),
 }
@@ -86,14 +90,14 @@ impl CallEntry {
 struct PermitRequest {
     rank: Rank,
     id: u64,
-    will_fail: bool,
+    waits_for_running_work: bool,
 }
 
 /// The orders of the values that earlier runs have returned to the handler, and this one has not.
 #[derive(Debug, Default)]
-struct ExpectedValues(BTreeSet<i64>);
+struct UnreplayedValues(BTreeSet<i64>);
 
-impl ExpectedValues {
+impl UnreplayedValues {
     fn of(steps: &[Step]) -> Self {
         Self(steps.iter().filter_map(|step| step.answer_order).collect())
     }
@@ -107,7 +111,7 @@ impl ExpectedValues {
         !rank.is_decision() && self.first_rank().is_some_and(|first| first < rank)
     }
 
-    /// Stops expecting the values up to the rank of a permit, whether or not the handler has asked for them.
+    /// Forgets the values up to the rank of a permit, whether or not the handler has asked for them.
     fn forget_up_to(&mut self, rank: Rank) {
         while !rank.is_decision() && self.first_rank().is_some_and(|first| first <= rank) {
             self.0.pop_first();
@@ -131,7 +135,7 @@ struct Calls {
     handler_polls: u64,
     /// The number of changes to `entries`. The driver compares it to learn whether any call has made progress.
     changes: u64,
-    expected_values: ExpectedValues,
+    unreplayed_values: UnreplayedValues,
     progress: ReplayProgress,
     /// The waker of the task that runs the handler. The driver sets it after the first call.
     task_waker: Option<Waker>,
@@ -140,10 +144,13 @@ struct Calls {
 impl Calls {
     fn permit_requests(&self) -> impl Iterator<Item = PermitRequest> {
         self.entries.iter().filter_map(|(id, entry)| match entry.state {
-            CallState::WantsPermit { rank, will_fail } => Some(PermitRequest {
+            CallState::WantsPermit {
+                rank,
+                waits_for_running_work,
+            } => Some(PermitRequest {
                 rank,
                 id: *id,
-                will_fail,
+                waits_for_running_work,
             }),
             _ => None,
         })
@@ -165,12 +172,25 @@ impl Calls {
     }
 
     /// Returns the first call in `state` that is neither stalled nor waiting for a nested call.
-    fn first_active(&self, state: &CallState) -> Option<u64> {
+    fn first_unstalled_leaf(&self, state: &CallState) -> Option<u64> {
         let polled = || self.entries.iter().filter(|(_, entry)| !entry.is_stalled);
         let parents: BTreeSet<u64> = polled().filter_map(|(_, entry)| entry.parent).collect();
         polled()
             .find(|(id, entry)| entry.state == *state && !parents.contains(id))
             .map(|(id, _)| *id)
+    }
+
+    /// Returns a call that must finish or stall before the `next` permit, or before the job sleeps if there is none.
+    fn blocking_call(&self, next: Option<PermitRequest>) -> Option<u64> {
+        let waits_for_running_work = next.is_none_or(|request| request.waits_for_running_work);
+        match self.first_unstalled_leaf(&CallState::RunsBookkeeping) {
+            None if waits_for_running_work => self.first_unstalled_leaf(&CallState::RunsWork),
+            in_bookkeeping => in_bookkeeping,
+        }
+    }
+
+    fn has_running_work(&self) -> bool {
+        self.first_unstalled_leaf(&CallState::RunsWork).is_some()
     }
 
     /// The steps for whose values calls wait.
@@ -189,20 +209,20 @@ impl Calls {
             .count()
     }
 
-    /// Gives a call its permit, by making it busy and waking it. A permit for `Rank::Start` goes to all calls that want
+    /// Gives a call its permit, by resuming its bookkeeping and waking it. A permit for `Rank::Start` goes to all calls that want
     /// to start, so that their work runs concurrently.
     fn give_permit(&mut self, request: PermitRequest, other_work: OtherWork) {
         let PermitRequest { rank, id, .. } = request;
         self.progress.note_permit(rank, other_work);
-        self.expected_values.forget_up_to(rank);
+        self.unreplayed_values.forget_up_to(rank);
 
         let starts = CallState::WantsPermit {
             rank: Rank::Start,
-            will_fail: false,
+            waits_for_running_work: false,
         };
         for (entry_id, entry) in &mut self.entries {
             if *entry_id == id || rank == Rank::Start && entry.state == starts {
-                entry.state = CallState::Busy;
+                entry.state = CallState::RunsBookkeeping;
                 entry.wake();
             }
         }
@@ -221,7 +241,7 @@ pub(crate) struct Sequencer {
 }
 
 impl Sequencer {
-    /// Registers a new call in the state [`CallState::Busy`].
+    /// Registers a new call in the state [`CallState::RunsBookkeeping`].
     pub(crate) fn enter(&self) -> Call<'_> {
         self.has_made_call.store(true, SeqCst);
         let mut calls = self.calls();
@@ -234,7 +254,7 @@ impl Sequencer {
         calls.entries.insert(
             id,
             CallEntry {
-                state: CallState::Busy,
+                state: CallState::RunsBookkeeping,
                 parent,
                 waker: Arc::clone(&waker),
                 is_stalled: false,
@@ -251,7 +271,7 @@ impl Sequencer {
     /// Takes the steps that earlier runs have saved, which this run is expected to reach.
     pub(crate) fn expect_saved_steps(&self, steps: &[Step]) {
         let mut calls = self.calls();
-        calls.expected_values = ExpectedValues::of(steps);
+        calls.unreplayed_values = UnreplayedValues::of(steps);
         calls.progress.expect_saved_steps(steps);
     }
 
@@ -301,11 +321,14 @@ impl Sequencer {
         self.calls().task_waker.clone()
     }
 
-    /// Classifies the handler's other work. `has_other_futures` is true if a future that is not a call holds its waker.
-    fn other_work(&self, has_other_futures: bool) -> OtherWork {
-        if has_other_futures || self.stays_awake.load(SeqCst) {
+    /// Classifies the handler's other work. `is_seen` is true if a future that is not a call holds its waker.
+    fn other_work(&self, is_seen: bool) -> OtherWork {
+        let may_make_call = self.has_hidden_work.load(SeqCst);
+        if is_seen {
             OtherWork::Seen
-        } else if self.has_hidden_work.load(SeqCst) {
+        } else if self.stays_awake.load(SeqCst) {
+            OtherWork::Reported { may_make_call }
+        } else if may_make_call {
             OtherWork::Possible
         } else {
             OtherWork::None

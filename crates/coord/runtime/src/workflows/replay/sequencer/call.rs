@@ -51,14 +51,14 @@ impl Call<'_> {
 
     /// Runs the work of a step.
     pub(crate) async fn run_work<T>(&self, work: impl Future<Output = T>) -> T {
-        self.set_state(CallState::Working);
+        self.set_state(CallState::RunsWork);
         self.sequencer
             .calls()
             .entries
             .entry(self.id)
             .and_modify(|entry| entry.has_begun = true);
         let result = work.await;
-        self.set_state(CallState::Busy);
+        self.set_state(CallState::RunsBookkeeping);
         result
     }
 
@@ -66,7 +66,7 @@ impl Call<'_> {
     pub(crate) async fn wait_for_permit(&self, rank: Rank) {
         self.park(CallState::WantsPermit {
             rank,
-            will_fail: false,
+            waits_for_running_work: false,
         })
         .await;
     }
@@ -75,7 +75,7 @@ impl Call<'_> {
     pub(crate) async fn wait_to_fail(&self, rank: Rank) {
         self.park(CallState::WantsPermit {
             rank,
-            will_fail: true,
+            waits_for_running_work: true,
         })
         .await;
     }
@@ -86,7 +86,7 @@ impl Call<'_> {
         self.park(CallState::AwaitsValue(step)).await;
     }
 
-    /// Enters `state`, and waits until the driver makes the call busy again.
+    /// Enters `state`, and waits until the driver resumes the call.
     async fn park(&self, state: CallState) {
         let needs_permit = matches!(state, CallState::WantsPermit { .. });
         let parked_in = self.set_state(state);
@@ -95,11 +95,11 @@ impl Call<'_> {
 
         poll_fn(|cx| {
             let calls = self.sequencer.calls();
-            let is_busy = calls
+            let is_resumed = calls
                 .entries
                 .get(&self.id)
-                .is_none_or(|entry| entry.state == CallState::Busy);
-            if is_busy || polls == POLLS_WHEN_BLOCKING {
+                .is_none_or(|entry| entry.state == CallState::RunsBookkeeping);
+            if is_resumed || polls == POLLS_WHEN_BLOCKING {
                 return Poll::Ready(());
             }
 
@@ -112,7 +112,7 @@ impl Call<'_> {
             Poll::Pending
         })
         .await;
-        self.set_state(CallState::Busy);
+        self.set_state(CallState::RunsBookkeeping);
     }
 
     /// Sets the call's state, and returns the number of the handler's current poll.

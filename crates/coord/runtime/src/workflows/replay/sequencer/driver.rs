@@ -1,8 +1,7 @@
 //! Polls a job's handler, and decides what follows whenever the handler is *idle*: pending, and not woken (CP-07).
 //!
-//! The driver gives the next permit, waits for the handler's *other work*, or ends the run so that the job sleeps. Other work
-//! is whatever the handler awaits besides its calls. It shows as a clone of the handler's waker that no call holds, unless
-//! it is *hidden* in another process.
+//! The driver gives the next permit, waits for the handler's [`OtherWork`], or ends the run so that the job sleeps. In this
+//! process, other work shows as a clone of the handler's waker that no call holds.
 //!
 //! A call has *stalled* if the handler has stopped polling it, like a pinned future outside its `select!`. The driver finds
 //! that out by waking the call. [The sequencer](super) has the calls and the invariants.
@@ -21,13 +20,16 @@ use esker_db_api::{Instant, sleep};
 use futures_util::{FutureExt as _, task::AtomicWaker};
 use tokio::sync::Semaphore;
 
-use super::{CallState, Calls, Sequencer};
+use super::{CallState, Calls, PermitRequest, Sequencer};
 use crate::{
     BoxFuture, Name,
-    workflows::replay::{catch_up::ReplayProgress, probes::Departure},
+    workflows::replay::{
+        catch_up::{OtherWork, ReplayProgress},
+        probes::Departure,
+    },
 };
 
-/// How long the driver delays a sleep, or a permit that would skip an expected value, while there is other work.
+/// How long the driver delays a sleep, or a permit that would skip a value of an earlier run, for other work.
 const OTHER_WORK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often waiting calls check the store for their values while the job stays awake.
@@ -189,16 +191,6 @@ impl<'s> Driver<'s> {
     }
 
     /// Decides what follows when the handler is idle. `clones` is the number of futures that hold its `waker`.
-    ///
-    /// The first case that applies decides:
-    ///
-    /// 1. No call wants a permit or waits for a value, so there is nothing to decide.
-    /// 2. An active call holds up the decision. It is tested for a stall, and then awaited.
-    /// 3. The next permit would pass a saved step that the handler has not asked for, while it has other work.
-    ///    [`ReplayProgress`] decides whether that branch gets time, and how much: up to a minute.
-    /// 4. The job would sleep, or the permit would skip an expected value. Other work gets `OTHER_WORK_TIMEOUT` first.
-    /// 5. No call wants a permit, so the job sleeps.
-    /// 6. The next call gets its permit.
     fn decide(&mut self, waker: &Waker, clones: usize) -> DriverDecision {
         let sequencer = self.sequencer;
         let mut guard = sequencer.calls();
@@ -208,51 +200,69 @@ impl<'s> Driver<'s> {
         if next.is_none() && calls.awaited_steps().next().is_none() {
             return DriverDecision::Wait(None);
         }
-
-        // A busy call holds up every decision. Running work holds up only a failure or a sleep.
-        let working = calls.first_active(&CallState::Working);
-        let must_be_alone = next.is_none_or(|request| request.will_fail);
-        if let Some(id) = calls
-            .first_active(&CallState::Busy)
-            .or(working.filter(|_| must_be_alone))
-        {
+        if let Some(id) = calls.blocking_call(next) {
             return self.test_for_stall(calls, id);
         }
 
-        let has_other_futures = clones > calls.count_holders(waker);
-        let other_work = sequencer.other_work(has_other_futures);
-        if let Some(request) = next
-            && let Some(pause) = calls.progress.continue_wait(request.rank, other_work)
-        {
+        let other_work = sequencer.other_work(clones > calls.count_holders(waker));
+        match next {
+            Some(request) => self.give_or_delay_permit(calls, request, other_work),
+            None => self.sleep_or_delay(calls, other_work),
+        }
+    }
+
+    /// Gives the next permit, unless a branch with other work may be on its way to a call that came first in an earlier run.
+    fn give_or_delay_permit(
+        &mut self,
+        calls: &mut Calls,
+        request: PermitRequest,
+        other_work: OtherWork,
+    ) -> DriverDecision {
+        // Passing a saved step that the handler has not asked for looks like changed code, so this wait may take a minute.
+        if let Some(pause) = calls.progress.continue_wait(request.rank, other_work) {
             return DriverDecision::wait_or_depart(pause, &mut calls.progress);
         }
-
-        // Hidden work delays only a permit, and not a sleep.
-        let is_too_early = match next {
-            Some(request) => {
-                calls.expected_values.would_be_skipped_by(request.rank)
-                    && (has_other_futures || sequencer.has_hidden_work.load(SeqCst))
-            }
-            None => has_other_futures,
-        };
-        if is_too_early && working.is_none() {
-            match self.continue_other_work_wait(calls.changes) {
-                Some(pause) => return DriverDecision::wait_or_depart(pause, &mut calls.progress),
-                // The time is over, so no later call waits for the values that the handler has not asked for.
-                None => calls.expected_values.forget_all(),
-            }
+        if calls.unreplayed_values.would_be_skipped_by(request.rank)
+            && other_work.may_make_call()
+            && !calls.has_running_work()
+            && let Some(decision) = self.wait_briefly_for_other_work(calls)
+        {
+            return decision;
         }
 
-        let Some(request) = next else {
-            return self.sleep_or_stay_awake(calls, has_other_futures);
-        };
         self.stalled_since = None;
         calls.give_permit(request, other_work);
         DriverDecision::PollAgain
     }
 
+    /// Decides about a job whose calls all wait for values.
+    fn sleep_or_delay(&mut self, calls: &mut Calls, other_work: OtherWork) -> DriverDecision {
+        let drops_other_work = other_work.is_dropped_by_sleep();
+        if drops_other_work && let Some(decision) = self.wait_briefly_for_other_work(calls) {
+            return decision;
+        }
+        if self.sequencer.stays_awake.load(SeqCst) || self.waits_for_stalled_work(calls) {
+            return DriverDecision::StayAwake;
+        }
+
+        DriverDecision::Suspend(Suspension::Sleep {
+            steps: calls.awaited_steps().cloned().collect(),
+            drops_other_work,
+        })
+    }
+
+    /// Returns `None` once `OTHER_WORK_TIMEOUT` is over.
+    fn wait_briefly_for_other_work(&mut self, calls: &mut Calls) -> Option<DriverDecision> {
+        let Some(pause) = self.continue_other_work_wait(calls.changes) else {
+            // No later call waits for the values that the handler has not asked for.
+            calls.unreplayed_values.forget_all();
+            return None;
+        };
+        Some(DriverDecision::wait_or_depart(pause, &mut calls.progress))
+    }
+
     /// Tests whether the call that holds up a decision has stalled. If it has passed that test and nothing has changed
-    /// since, it is really active, and the driver waits for it.
+    /// since, the handler still polls it, and the driver waits for it.
     fn test_for_stall(&mut self, calls: &mut Calls, id: u64) -> DriverDecision {
         let test = StallTest {
             call_id: id,
@@ -290,24 +300,13 @@ impl<'s> Driver<'s> {
         Some(waited.min(left).max(Duration::from_millis(1)))
     }
 
-    /// Decides about a job whose calls all wait for values.
-    fn sleep_or_stay_awake(&mut self, calls: &Calls, has_other_futures: bool) -> DriverDecision {
-        // Sleeping would discard the work that a stalled step has begun, so that step gets `longest_stall` to resume.
+    /// Sleeping would discard the work that a stalled step has begun, so that step gets `longest_stall` to resume.
+    fn waits_for_stalled_work(&mut self, calls: &Calls) -> bool {
         let is_half_done = calls
             .entries
             .values()
             .any(|entry| entry.has_begun && entry.is_stalled);
-        if self.sequencer.stays_awake.load(SeqCst)
-            || is_half_done
-                && self.stalled_since.get_or_insert_with(Instant::now).elapsed() < self.longest_stall
-        {
-            return DriverDecision::StayAwake;
-        }
-
-        DriverDecision::Suspend(Suspension::Sleep {
-            steps: calls.awaited_steps().cloned().collect(),
-            drops_other_work: has_other_futures,
-        })
+        is_half_done && self.stalled_since.get_or_insert_with(Instant::now).elapsed() < self.longest_stall
     }
 
     /// Replaces the timer of the previous wait, and returns whether the new one has fired already.
@@ -330,7 +329,7 @@ impl<'s> Driver<'s> {
         self.recheck_timer = None;
         for entry in self.sequencer.calls().entries.values_mut() {
             if matches!(entry.state, CallState::AwaitsValue(_)) {
-                entry.state = CallState::Busy;
+                entry.state = CallState::RunsBookkeeping;
                 entry.wake();
             }
         }
