@@ -110,7 +110,7 @@ impl Audiences for SqliteStore {
         let write = move |savepoint: &mut Savepoint<'_>| {
             switch_on(savepoint.connection())?;
             store
-                .insert_moving(savepoint, &[], &lacking, Priority::Bulk)
+                .insert_and_move_to_rooms(savepoint, &[], &lacking, Priority::Bulk)
                 .map(drop)
         };
         Box::pin(async move { self.database.write(write).await.map_err(error) })

@@ -104,7 +104,7 @@ impl SqliteStore {
                 let events: Vec<_> = events().map(Arc::new).collect();
                 // The store's ordinary rules apply, and an event that they refuse is dropped. `Urgent` lets the write
                 // use some of the pages that a file with a size limit keeps in reserve.
-                for outcome in self.insert_with(savepoint, &events, Priority::Urgent)? {
+                for outcome in self.insert_with_priority(savepoint, &events, Priority::Urgent)? {
                     match outcome {
                         Outcome::Failed(reason) => return Err(ReleaseFailure::Insert(reason)),
                         outcome => stored += u64::from(outcome == Outcome::Stored),

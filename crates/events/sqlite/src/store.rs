@@ -146,22 +146,21 @@ impl SqliteStore {
         savepoint: &mut Savepoint<'_>,
         events: &[Arc<Event>],
     ) -> Result<Vec<Outcome>, DatabaseError> {
-        self.insert_with(savepoint, events, Priority::Bulk)
+        self.insert_with_priority(savepoint, events, Priority::Bulk)
     }
 
     /// Like [`insert_in`](Self::insert_in), with a priority for when the file is nearly full (DB-20).
-    pub(crate) fn insert_with(
+    pub(crate) fn insert_with_priority(
         &self,
         savepoint: &mut Savepoint<'_>,
         events: &[Arc<Event>],
         priority: Priority,
     ) -> Result<Vec<Outcome>, DatabaseError> {
-        self.insert_moving(savepoint, events, &audience::PendingMoves::default(), priority)
+        self.insert_and_move_to_rooms(savepoint, events, &audience::PendingMoves::default(), priority)
     }
 
-    /// Like [`insert_with`](Self::insert_with), but also gives an audience to the stored events that the
-    /// `PendingMoves` name, which moves them into their rooms.
-    pub(crate) fn insert_moving(
+    /// Inserts `events`, and gives an audience to the stored events that `pending_moves` names.
+    pub(crate) fn insert_and_move_to_rooms(
         &self,
         savepoint: &mut Savepoint<'_>,
         events: &[Arc<Event>],

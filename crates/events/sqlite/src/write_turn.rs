@@ -53,7 +53,7 @@ impl EngineTurn for WriteTurn<'_> {
     ) -> BoxFuture<'t, Result<Vec<Outcome>, Error>> {
         self.in_savepoint(held, move |store, savepoint| {
             // `Urgent` lets the write use the reserve of a nearly full disk.
-            store.insert_with(savepoint, &events, Priority::Urgent)
+            store.insert_with_priority(savepoint, &events, Priority::Urgent)
         })
     }
 

@@ -221,7 +221,7 @@ impl IndexScan {
     /// It stops before an entry that has the same time and `id_order` as its successor, because only the whole ids
     /// can order those two. It also leaves out the last buffered entry in the range, so that
     /// `skip_buffered` always finds an entry.
-    pub(crate) fn peek_buffered(&self) -> impl Iterator<Item = IndexEntry> {
+    pub(crate) fn peek_while_sort_key_is_unique(&self) -> impl Iterator<Item = IndexEntry> {
         let pairs = self.buffered.keys[self.position - 1..].windows(2);
         let pairs = pairs
             .take_while(|pair| pair[1].0.time >= self.range.since && !pair[0].0.same_sort_key(pair[1].0));
@@ -236,7 +236,7 @@ impl IndexScan {
             .unwrap_or_default()
     }
 
-    /// Consumes the first `rows` entries of [`peek_buffered`](Self::peek_buffered), and returns the entry after them.
+    /// Consumes the first `rows` [peeked](Self::peek_while_sort_key_is_unique) entries, and returns the entry after them.
     /// For 0, that is the entry that was returned last.
     pub(crate) fn skip_buffered(&mut self, rows: usize) -> IndexEntry {
         self.position += rows;

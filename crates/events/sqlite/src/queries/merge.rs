@@ -239,7 +239,7 @@ impl Merge {
 
             // Take the scan's buffered entries, beginning with its current one, while no other can be newer.
             let mut taken = 0;
-            for next in scan.peek_buffered() {
+            for next in scan.peek_while_sort_key_is_unique() {
                 let is_first = Some(sort_key(next.key.in_order())) > runner_up;
                 if !(is_first && proof.holds(&filters[*filter], next) && take(*filter, next)?) {
                     break;
