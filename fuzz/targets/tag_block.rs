@@ -40,7 +40,7 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
         assert!(descending.is_sorted_by(|a, b| a > b));
     }
     rows.sort_unstable_by(|a, b| b.cmp(a));
-    rows.dedup_by_key(|row| row.at_most());
+    rows.dedup_by_key(|row| row.identity());
     let mut block = Vec::new();
     let packed = pack(&rows, &mut block);
     assert_eq!(read(&block, &Row::FIRST), rows[..packed]);

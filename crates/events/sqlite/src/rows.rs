@@ -130,9 +130,9 @@ impl Statements {
     }
 }
 
-/// The rows of an event in all tables but the tag index. `is_honoured` is true for a request to vanish (NIP-62)
-/// that applies to this store, which also has a row in `esker_vanishes`.
-pub(crate) fn of(event: &Event, seq: i64, secret: Secret, is_honoured: bool) -> Vec<IndexRow> {
+/// The rows of an event in all tables but the tag index. Only a request to vanish (NIP-62) that applies to this store has
+/// a row in `esker_vanishes`.
+pub(crate) fn of(event: &Event, seq: i64, secret: Secret, has_vanish_row: bool) -> Vec<IndexRow> {
     let Key { time, id_order, .. } = Key::of(event, seq);
     let kind = i64::from(event.kind());
     let author = keys::author(event.pubkey());
@@ -157,7 +157,7 @@ pub(crate) fn of(event: &Event, seq: i64, secret: Secret, is_honoured: bool) -> 
             .into_iter()
             .map(|target| IndexRow::new(DELETIONS, seq, [target])),
     );
-    if is_honoured {
+    if has_vanish_row {
         rows.push(IndexRow::new(VANISHES, seq, [author]));
     }
     rows

@@ -77,6 +77,18 @@ struct RowChecker {
     segments: Arc<SegmentCache>,
 }
 
+/// The requests to vanish for which a row in `esker_vanishes` is expected. A request got one if it named the relay when it
+/// arrived, and the relay's URL may have changed since.
+#[derive(Clone, Copy)]
+enum VanishRows {
+    /// Those that name all relays, and so must have a row.
+    Required,
+    /// Those that would get a row with the present URLs.
+    Likely,
+    /// All of them, because each may have a row.
+    Allowed,
+}
+
 impl<'s> CheckedTables<'s> {
     pub(super) async fn new(store: &'s SqliteStore) -> Result<Self, Error> {
         let shards = store.read_snapshot(Shards::read).await?;
@@ -166,16 +178,21 @@ impl RowChecker {
 
     /// All rows of an event, including those that are not flushed yet.
     ///
-    /// `indexes` says which optional indexes cover the event. `is_honoured` adds the row of a request to vanish.
+    /// `indexes` says which optional indexes cover the event.
     fn expected_rows(
         &self,
         indexes: &IndexStates,
         event: &Event,
         seq: i64,
-        is_honoured: bool,
+        vanish_rows: VanishRows,
     ) -> Vec<IndexRow> {
+        let has_vanish_row = match vanish_rows {
+            VanishRows::Required => vanish::names_all_relays(event),
+            VanishRows::Likely => vanish::honours(event, &self.shared.options.relay_urls),
+            VanishRows::Allowed => event.kind() == kind::VANISH,
+        };
         let secret = self.shared.secret;
-        let mut rows = rows::of(event, seq, secret, is_honoured);
+        let mut rows = rows::of(event, seq, secret, has_vanish_row);
         rows.extend(
             TagRows::of(event, seq, secret, indexes)
                 .rows()
@@ -203,7 +220,6 @@ impl RowChecker {
             added: &Added::default(),
             cached_version: None,
         };
-        let relay_urls = &self.shared.options.relay_urls;
 
         let mut statement = sql.prepare_cached(NEXT_EVENTS)?;
         let mut found = statement.query([after])?;
@@ -221,8 +237,7 @@ impl RowChecker {
 
             let mut examined = Examined::new(own, Bytes::copy_from_slice(json.unwrap_or_default()), check);
             if let Some(event) = &examined.event {
-                let mut rows =
-                    self.expected_rows(&indexes, event, own.seq, vanish::honours(event, relay_urls));
+                let mut rows = self.expected_rows(&indexes, event, own.seq, VanishRows::Likely);
                 rows.retain(|row| self.is_compared(row));
                 examined.rows = Some(rows);
 
@@ -246,14 +261,7 @@ impl RowChecker {
 
         let segments = Segments::read(sql, &self.segments)?;
         let mut missing = Vec::new();
-        // The relay's URL may have changed since a request to vanish arrived, so only one that names all relays
-        // must have its row.
-        for row in self.expected_rows(
-            &indexes::read(sql)?,
-            &event,
-            seq,
-            vanish::names_all_relays(&event),
-        ) {
+        for row in self.expected_rows(&indexes::read(sql)?, &event, seq, VanishRows::Required) {
             if self.is_compared(&row) && !exists(&segments, &row)? {
                 missing.push(row);
             }
@@ -287,11 +295,10 @@ impl RowChecker {
             let seq = rows[0].seq;
             let event = intact_event(sql, seq)?;
 
-            // Any request to vanish may have its row, because the relay may have had another URL when it arrived.
             let rows_under = |indexes| {
-                event.iter().flat_map(move |event| {
-                    self.expected_rows(indexes, event, seq, event.kind() == kind::VANISH)
-                })
+                event
+                    .iter()
+                    .flat_map(move |event| self.expected_rows(indexes, event, seq, VanishRows::Allowed))
             };
             let expected: Vec<IndexRow> = indexes.iter().flat_map(rows_under).collect();
 
@@ -367,12 +374,15 @@ fn is_confirmed_stray(
 }
 
 /// Returns the expected row that a compaction may have dropped in favour of a stray one, because it keeps only one tag
-/// row with the same tag, kind and sort key.
+/// row with the same [identity](Row::identity).
 fn displaced_by(stray: &IndexRow, expected: &[IndexRow]) -> Option<IndexRow> {
-    let identity = |row: &IndexRow| (row.table, Row::of_index_row(row).at_most());
+    if stray.table != rows::BY_TAG {
+        return None;
+    }
+    let identity = Row::of_index_row(stray).identity();
     expected
         .iter()
-        .find(|right| right.table == rows::BY_TAG && identity(right) == identity(stray))
+        .find(|row| row.table == rows::BY_TAG && Row::of_index_row(row).identity() == identity)
         .copied()
 }
 

@@ -115,11 +115,10 @@ pub(super) fn exists(segments: &Segments<'_>, row: &IndexRow) -> Result<bool, Da
 
 /// Finds the stored row with the same tag, kind and key, whatever its mark.
 pub(super) fn find(segments: &Segments<'_>, row: &IndexRow) -> Result<Option<Row>, DatabaseError> {
-    // `at_most` sets the fields that do not identify a row to their maximum. A descending scan from there meets the
-    // wanted row first, and two rows with the same tag, kind and key compare equal.
-    let row = Row::of_index_row(row).at_most();
+    let wanted = Row::of_index_row(row);
+    // The scan descends, so it meets the wanted row first.
     Ok(segments
-        .of_tag(row)?
+        .of_tag(wanted.upper_bound())?
         .next()?
-        .filter(|found| found.at_most() == row))
+        .filter(|found| found.identity() == wanted.identity()))
 }

@@ -73,9 +73,9 @@ pub(super) fn pack(rows: &[Row], block: &mut Vec<u8>) -> usize {
         block[start - 2..start].copy_from_slice(&(length | flags).to_be_bytes());
     }
 
-    // `at_most` gives a row the highest mark and rest of an id, so two rows that differ only in those fail this check.
+    // `upper_bound` gives a row the highest mark and rest of an id, so two rows that differ only in those fail this check.
     debug_assert!(
-        rows[..packed].is_sorted_by(|a, b| *a > b.at_most()),
+        rows[..packed].is_sorted_by(|a, b| *a > b.upper_bound()),
         "a block has each row once, in descending order"
     );
     debug_assert!(packed <= MOST_ROWS);

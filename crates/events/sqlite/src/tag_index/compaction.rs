@@ -155,7 +155,7 @@ impl<'c> Compactor<'c> {
     pub(crate) fn add_all(&mut self, mut rows: Vec<Row>) -> Result<(), Error> {
         rows.sort_unstable_by(|a, b| b.cmp(a));
         // Of the rows with the same tag, kind and event, the highest stays.
-        rows.dedup_by_key(|row| row.at_most());
+        rows.dedup_by_key(|row| row.identity());
         rows.chunk_by(|a, b| shard_of(a.tag) == shard_of(b.tag))
             .try_for_each(|rows| self.add(shard_of(rows[0].tag), rows))
     }

@@ -189,9 +189,9 @@ impl<'c> MergeIterator<'c> {
         {
             rows.push(row);
             self.continue_in_block(|block, runner_up| {
-                // `at_most` raises the fields that do not identify a row to their maximum, so this block's copy of the
+                // `upper_bound` raises the fields that do not identify a row to their maximum, so this block's copy of the
                 // runner-up also ends the fast path. The row that ends it is decoded but not appended.
-                let runner_up = runner_up.copied().map(Row::at_most);
+                let runner_up = runner_up.copied().map(Row::upper_bound);
                 block.extend(rows, |rows, row| {
                     rows.len() < max_len
                         && row.tag >= last_tag

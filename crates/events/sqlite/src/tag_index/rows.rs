@@ -76,8 +76,13 @@ impl Row {
         }
     }
 
+    /// The fields that all copies of a row share.
+    pub(crate) fn identity(self) -> (i64, u16, Key) {
+        (self.tag, self.kind, self.key)
+    }
+
     /// The highest possible row with the same tag, kind and key.
-    pub(crate) fn at_most(self) -> Self {
+    pub(crate) fn upper_bound(self) -> Self {
         Self::highest(self.tag, self.kind, self.key)
     }
 
@@ -103,7 +108,7 @@ impl Row {
         };
         Some(Self {
             key,
-            ..self.at_most()
+            ..self.upper_bound()
         })
     }
 
