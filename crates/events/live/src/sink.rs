@@ -15,5 +15,5 @@ pub trait Sink: Send + Sync {
 
     /// Called once, on the dispatcher's thread and before any event, when the registration takes effect. All
     /// earlier commits have been dispatched then, up to the offset `last` (`None` if there was no event yet).
-    fn in_force(&self, _last: Option<i64>) {}
+    fn on_registered(&self, _last: Option<i64>) {}
 }

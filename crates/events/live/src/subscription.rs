@@ -261,7 +261,7 @@ impl SubscriptionState {
 }
 
 impl Sink for Subscription {
-    fn in_force(&self, last: Option<i64>) {
+    fn on_registered(&self, last: Option<i64>) {
         let (predecessor, on_in_force) = {
             let mut state = self.lock();
             state.sent.begin_live_after(last);

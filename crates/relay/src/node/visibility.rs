@@ -265,7 +265,7 @@ impl Sink for GuardedSink {
         self.sink.deliver(offset, event);
     }
 
-    fn in_force(&self, last: Option<i64>) {
-        self.sink.in_force(last);
+    fn on_registered(&self, last: Option<i64>) {
+        self.sink.on_registered(last);
     }
 }

@@ -158,7 +158,7 @@ impl<'a> Dispatch<'a> {
         self.new_slots.insert(slot);
 
         if let Target::Sink(sink) = &target
-            && catch_unwind(AssertUnwindSafe(|| sink.in_force(self.last_offset))).is_err()
+            && catch_unwind(AssertUnwindSafe(|| sink.on_registered(self.last_offset))).is_err()
         {
             self.queue.counters.panics.add(1);
             self.failed.push(slot);

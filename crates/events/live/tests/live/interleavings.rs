@@ -132,7 +132,7 @@ impl World {
             Step::Dispatch => match self.queue.pop_front().unwrap() {
                 Queued::Register(index) => {
                     self.reqs[index].registered = true;
-                    self.reqs[index].subscription.in_force(self.past);
+                    self.reqs[index].subscription.on_registered(self.past);
                 }
                 Queued::Event(n) => {
                     for req in self.reqs.iter().filter(|req| req.registered) {
@@ -388,7 +388,7 @@ fn live_10_closing_a_successor_also_closes_the_subscription_it_replaces() {
     second.cancel();
     // The dispatcher has not reached the replacement yet.
     first.deliver(Some(1), event(1).json());
-    second.in_force(Some(1));
+    second.on_registered(Some(1));
     assert_eq!(sent(&outbound).0, Vec::<String>::new());
 }
 
