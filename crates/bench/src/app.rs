@@ -50,8 +50,8 @@ pub(crate) struct AppArgs {
     #[command(flatten)]
     source: Source,
     /// Users who open the app at the same time
-    #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..))]
-    users: u16,
+    #[arg(long = "users", value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..))]
+    concurrent_users: u16,
     /// Seconds to measure, once with one user and once with all
     #[arg(long, value_name = "SECONDS", value_parser = crate::duration::seconds, default_value_t = 10.0)]
     seconds: f64,
@@ -79,7 +79,7 @@ pub(crate) struct AppArgs {
 }
 
 /// The number of different users. They are used round-robin.
-const USERS: usize = 1_500;
+const USER_POOL_SIZE: usize = 1_500;
 const NOTE_AUTHORS: u64 = 1_000;
 /// The seed of the first author of new notes. No corpus uses seeds near it.
 const FIRST_WRITER_SEED: u64 = u64::MAX / 2;
@@ -140,7 +140,7 @@ struct AppBench {
     connection: ConnectionSettings,
     pid: Option<u32>,
     measurement_time: Duration,
-    users: Arc<[User]>,
+    user_pool: Arc<[User]>,
     /// The number of the next screen, which also selects its user.
     next_screen: Arc<AtomicUsize>,
     /// If true, [`MEMBER`] writes all new notes.
@@ -174,7 +174,7 @@ pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<
     let corpus_summary = CorpusSummary::read(&corpus)?;
     // A fixed, arbitrary seed always gives the same users.
     let mut random = Random::at(3, 3);
-    let users: Arc<[User]> = (0..USERS)
+    let user_pool: Arc<[User]> = (0..USER_POOL_SIZE)
         .map(|_| User::new(&corpus_summary, &mut random))
         .collect();
 
@@ -215,19 +215,19 @@ pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<
             is_community: args.community,
             pid,
             measurement_time,
-            users: Arc::clone(&users),
+            user_pool: Arc::clone(&user_pool),
             next_screen: Arc::default(),
             accepted_notes: AtomicU64::new(0),
         };
 
         // Publishing notes ends only if it fails.
         columns.extend(tokio::select! {
-            measured = async { anyhow::Ok([bench.measure(1).await?, bench.measure(args.users).await?]) } => measured?,
+            measured = async { anyhow::Ok([bench.measure(1).await?, bench.measure(args.concurrent_users).await?]) } => measured?,
             Err(error) = bench.publish_notes(args.notes) => return Err(error),
         });
         headings.extend([
             format!("{heading_prefix}1 user"),
-            format!("{} at once", args.users),
+            format!("{} at once", args.concurrent_users),
         ]);
     }
     bar.finish_and_clear();
@@ -239,7 +239,7 @@ pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<
         .peer
         .map(|url| json!({ "url": url, "alone": peer_columns[0], "together": peer_columns[1] }));
     let figures = json!({
-        "bench": "app", "url": args.target.url, "users": args.users, "alone": own_columns[0], "together": own_columns[1],
+        "bench": "app", "url": args.target.url, "users": args.concurrent_users, "alone": own_columns[0], "together": own_columns[1],
         "peer": peer,
     });
     measure::report(program, args.target.out.as_deref(), &figures, &rows)
@@ -294,7 +294,7 @@ impl AppBench {
 
         // A browser's user must not have asked before, so each of the two measurements has half of the users.
         let screens_end = if self.connection.is_browser {
-            self.next_screen.load(Ordering::Relaxed) + USERS / 2
+            self.next_screen.load(Ordering::Relaxed) + USER_POOL_SIZE / 2
         } else {
             usize::MAX
         };
@@ -345,7 +345,7 @@ impl AppBench {
         began: Instant,
         screens_end: usize,
     ) -> impl Future<Output = anyhow::Result<ScreenTotals>> + use<> {
-        let users = Arc::clone(&self.users);
+        let user_pool = Arc::clone(&self.user_pool);
         let next_screen = Arc::clone(&self.next_screen);
         let measurement_time = self.measurement_time;
         let connection = self.connection.clone();
@@ -361,7 +361,9 @@ impl AppBench {
                     Some(socket) => socket,
                     None => &mut connection.connect().await?,
                 };
-                totals.events += users[number % USERS].open_app(socket, number).await?;
+                totals.events += user_pool[number % USER_POOL_SIZE]
+                    .open_app(socket, number)
+                    .await?;
                 totals.latencies.push(opened.elapsed());
                 totals.screens += 1;
                 totals.bytes += std::mem::take(&mut socket.received);

@@ -26,9 +26,9 @@ pub(super) struct CorpusGenerator {
     seed: u64,
     first_time: i64,
     unsigned: bool,
-    /// The authors' keys, the busiest author first.
-    people: Vec<Keys>,
-    person_by_key: HashMap<PublicKey, usize>,
+    /// The busiest author is first.
+    author_keys: Vec<Keys>,
+    author_by_key: HashMap<PublicKey, usize>,
     /// The notes of all earlier chunks, oldest first.
     notes: Vec<EarlierNote>,
 }
@@ -36,16 +36,16 @@ pub(super) struct CorpusGenerator {
 impl CorpusGenerator {
     pub(super) fn new(recipe: Recipe) -> anyhow::Result<Self> {
         let first_time = recipe.first_time()?;
-        let people: Vec<Keys> = (0..recipe.authors())
+        let author_keys: Vec<Keys> = (0..recipe.authors())
             // The rotation keeps the seed out of the low bits, so that different seeds share no author.
-            .map(|person| Keys::from_seed(recipe.seed.rotate_left(32) ^ person))
+            .map(|author| Keys::from_seed(recipe.seed.rotate_left(32) ^ author))
             .collect();
         Ok(Self {
             seed: recipe.seed,
             first_time,
             unsigned: recipe.unsigned,
-            person_by_key: people.iter().map(Keys::public).zip(0..).collect(),
-            people,
+            author_by_key: author_keys.iter().map(Keys::public).zip(0..).collect(),
+            author_keys,
             notes: Vec::new(),
         })
     }
@@ -77,7 +77,7 @@ impl CorpusGenerator {
         let notes = chunk.iter().filter(|event| event.kind() == kind::TEXT_NOTE);
         self.notes.extend(notes.map(|event| EarlierNote {
             id: event.id(),
-            author: self.person_by_key[&event.pubkey()],
+            author: self.author_by_key[&event.pubkey()],
         }));
     }
 }
@@ -88,7 +88,7 @@ type Tags = Vec<Vec<String>>;
 struct EventGenerator<'a> {
     generator: &'a CorpusGenerator,
     random: Random,
-    person: usize,
+    author: usize,
     created_at: i64,
 }
 
@@ -122,14 +122,14 @@ impl<'a> EventGenerator<'a> {
     /// Chooses the author and the time of the event with this index.
     fn at(generator: &'a CorpusGenerator, index: u64) -> Self {
         let mut random = Random::at(generator.seed, index);
-        let person = random.zipf(generator.people.len());
+        let author = random.zipf(generator.author_keys.len());
         let jitter = i64::try_from(random.below(3)).expect("a small number");
         let created_at =
             generator.first_time + i64::try_from(index).unwrap_or(i64::MAX / 4) * SECONDS_PER_EVENT + jitter;
         Self {
             generator,
             random,
-            person,
+            author,
             created_at,
         }
     }
@@ -143,7 +143,7 @@ impl<'a> EventGenerator<'a> {
             Keys::sign
         };
         seal(
-            &self.generator.people[self.person],
+            &self.generator.author_keys[self.author],
             kind,
             self.created_at,
             &tags,
@@ -231,7 +231,7 @@ impl<'a> EventGenerator<'a> {
 
     /// The tags of a deletion. It names one of the author's notes if a short search finds one, and otherwise an article.
     fn deletion_tags(&mut self) -> Tags {
-        let own = (0..200).find_map(|_| self.earlier_note().filter(|note| note.author == self.person));
+        let own = (0..200).find_map(|_| self.earlier_note().filter(|note| note.author == self.author));
         match own {
             Some(note) => vec![
                 vec!["e".into(), note.id.to_string()],
@@ -239,18 +239,21 @@ impl<'a> EventGenerator<'a> {
             ],
             None => vec![vec![
                 "a".into(),
-                format!("30023:{}:draft", self.generator.people[self.person].public()),
+                format!("30023:{}:draft", self.generator.author_keys[self.author].public()),
             ]],
         }
     }
 
     fn random_p_tag(&mut self) -> Vec<String> {
-        let person = self.random.zipf(self.generator.people.len());
-        self.p_tag(person)
+        let author = self.random.zipf(self.generator.author_keys.len());
+        self.p_tag(author)
     }
 
-    fn p_tag(&self, person: usize) -> Vec<String> {
-        vec!["p".into(), self.generator.people[person].public().to_string()]
+    fn p_tag(&self, author: usize) -> Vec<String> {
+        vec![
+            "p".into(),
+            self.generator.author_keys[author].public().to_string(),
+        ]
     }
 
     /// The `p` tags of a contact list: some of the `FAMOUS_AUTHORS` authors, and a range of the other authors.
@@ -261,17 +264,18 @@ impl<'a> EventGenerator<'a> {
             _ => self.random.range(450, 900),
         };
 
-        let people = self.generator.people.len();
-        let famous = FAMOUS_AUTHORS.min(people - 1);
-        let first = self.random.below(people - famous);
+        let author_count = self.generator.author_keys.len();
+        let famous = FAMOUS_AUTHORS.min(author_count - 1);
+        let first = self.random.below(author_count - famous);
         let mut followed: Vec<usize> = (0..famous)
-            .filter(|person| self.random.percent(60 / (person + 1)))
+            .filter(|author| self.random.percent(60 / (author + 1)))
             .collect();
         // The others are neighbours in the list, so that no key comes twice.
         followed.extend(
-            (0..count.min(people - famous)).map(|offset| famous + (first + offset) % (people - famous)),
+            (0..count.min(author_count - famous))
+                .map(|offset| famous + (first + offset) % (author_count - famous)),
         );
-        followed.into_iter().map(|person| self.p_tag(person)).collect()
+        followed.into_iter().map(|author| self.p_tag(author)).collect()
     }
 
     fn profile(&mut self) -> String {
