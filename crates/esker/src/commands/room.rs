@@ -120,6 +120,19 @@ enum Command {
     Discard(replies::HeldReplySelection),
 }
 
+impl Command {
+    fn access(&self) -> Access {
+        match self {
+            // `list --orphaned` is missing here because it writes: before it counts, it gives the stored events their
+            // audiences, in case no relay has done that yet.
+            Self::List { orphaned: false, .. } | Self::Members { .. } | Self::Codes { .. } | Self::Held => {
+                Access::Inspect
+            }
+            _ => Access::Change,
+        }
+    }
+}
+
 pub(crate) async fn run(context: Context, args: RoomArgs) -> anyhow::Result<Exit> {
     // `move-in` may have to create the store, and so opens it by itself.
     if let Command::MoveIn(args) = &args.command {
@@ -144,21 +157,16 @@ pub(crate) async fn run(context: Context, args: RoomArgs) -> anyhow::Result<Exit
         Command::MoveIn(_) => unreachable!("`move-in` has returned above"),
     };
 
-    let access = match args.command {
-        // `list --orphaned` is missing here because it writes: before it counts, it gives the stored events their
-        // audiences, in case no relay has done that yet.
-        Command::List { orphaned: false, .. }
-        | Command::Members { .. }
-        | Command::Codes { .. }
-        | Command::Held => Access::Inspect,
-        // For a job database, the other commands get an empty relay in memory. `adopt --admin` makes a room even where
-        // there are no events yet, so it needs the real store.
-        Command::Adopt(Adopt { admin: Some(_), .. }) if context.config.rooms.enabled => {
-            return Box::pin(administration::run(&context, Access::Change, work)).await;
-        }
-        _ => Access::Change,
-    };
-    Box::pin(administration::run_on_existing_community(&context, access, work)).await
+    let access = args.command.access();
+    // For a job database, the other commands get an empty relay in memory. `adopt --admin` makes a room even where
+    // there are no events yet, so it needs the real store.
+    let needs_real_store =
+        matches!(args.command, Command::Adopt(Adopt { admin: Some(_), .. })) && context.config.rooms.enabled;
+    if needs_real_store {
+        Box::pin(administration::run(&context, access, work)).await
+    } else {
+        Box::pin(administration::run_on_existing_community(&context, access, work)).await
+    }
 }
 
 async fn list(settings: &Settings, deleted: bool) -> anyhow::Result<()> {
