@@ -8,13 +8,17 @@ mod strfry;
 struct Entry {
     name: String,
     value: serde_json::Value,
-    line: usize,
+    line: Option<usize>,
 }
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
     let lines = 1..=text.lines().count().max(1);
     match strfry::parse(text) {
-        Ok(entries) => assert!(entries.iter().all(|entry| lines.contains(&entry.line))),
+        Ok(entries) => assert!(
+            entries
+                .iter()
+                .all(|entry| entry.line.is_some_and(|line| lines.contains(&line)))
+        ),
         Err((line, _)) => assert!(lines.contains(&line)),
     }
 });

@@ -179,8 +179,7 @@ impl Translator<'_> {
             let default = Entry {
                 name: setting.to_owned(),
                 value: value.parse().unwrap_or_else(|_| value.into()),
-                // No line of the file has this number.
-                line: 0,
+                line: None,
             };
             entries.insert(0, default);
         }
@@ -326,10 +325,9 @@ impl Translator<'_> {
     }
 
     fn origin(&self, entry: &Entry) -> Origin {
-        if entry.is_in_file() {
-            Origin::File(self.path.to_owned(), entry.line)
-        } else {
-            Origin::Foreign(self.relay.name)
+        match entry.line {
+            Some(line) => Origin::File(self.path.to_owned(), line),
+            None => Origin::Foreign(self.relay.name),
         }
     }
 }

@@ -11,8 +11,8 @@ pub(super) struct Entry {
     /// The name with its sections, as in `relay.info.name`.
     pub(super) name: String,
     pub(super) value: Json,
-    /// The line in the file, or 0 for a default that the file leaves out.
-    pub(super) line: usize,
+    /// The line in the file, or `None` for a default that the file leaves out.
+    pub(super) line: Option<usize>,
 }
 
 impl Entry {
@@ -52,7 +52,7 @@ impl Entry {
 
     /// Returns `false` for a default that the file leaves out.
     pub(super) fn is_in_file(&self) -> bool {
-        self.line > 0
+        self.line.is_some()
     }
 
     /// Returns `true` if it turns nothing on.
@@ -76,7 +76,7 @@ pub(super) fn of_toml(text: &str, section: &str, table: &DeTable<'_>) -> Vec<Ent
             found.push(Entry {
                 name,
                 value,
-                line: line_at(text, key.span().start),
+                line: Some(line_at(text, key.span().start)),
             });
         }
     }

@@ -59,7 +59,11 @@ impl<'t> Parser<'t> {
                 let value = self.value()?;
                 // The last assignment to a name counts.
                 entries.retain(|earlier| earlier.name != name);
-                entries.push(Entry { name, value, line });
+                entries.push(Entry {
+                    name,
+                    value,
+                    line: Some(line),
+                });
             } else {
                 return Err((line, "expected `=` or `{` after a name"));
             }
@@ -261,7 +265,7 @@ mod tests {
         let found: Vec<_> = parse(text)
             .unwrap()
             .iter()
-            .map(|entry| format!("{} {} {}", entry.line, entry.name, entry.text()))
+            .map(|entry| format!("{} {} {}", entry.line.unwrap(), entry.name, entry.text()))
             .collect();
         assert_eq!(
             found,
