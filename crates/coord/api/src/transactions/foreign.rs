@@ -81,10 +81,10 @@ struct EventToStore {
     payload: String,
 }
 
-/// New events as a JSON array, with hex-encoded keys and payloads. `text` escapes a key as the database stores it.
-pub fn events_to_json(events: &[NewEvent], text: impl Fn(&str) -> Cow<'_, str>) -> String {
+/// New events as a JSON array, with hex-encoded keys and payloads. `escape` encodes a key as the database stores it.
+pub fn events_to_json(events: &[NewEvent], escape: impl Fn(&str) -> Cow<'_, str>) -> String {
     let event = |event: &NewEvent| EventToStore {
-        key: event.key().map(|key| const_hex::encode(text(key).as_bytes())),
+        key: event.key().map(|key| const_hex::encode(escape(key).as_bytes())),
         payload: const_hex::encode(event.payload().as_bytes()),
     };
     json(&events.iter().map(event).collect::<Vec<_>>())
@@ -98,12 +98,12 @@ struct ClaimToEnd {
     worker: String,
 }
 
-/// Claims as a JSON array, with hex-encoded worker names. `text` escapes a name as the database stores it.
-pub fn claims_to_json(claims: &[Claim], text: impl Fn(&str) -> Cow<'_, str>) -> String {
+/// Claims as a JSON array, with hex-encoded worker names. `escape` encodes a name as the database stores it.
+pub fn claims_to_json(claims: &[Claim], escape: impl Fn(&str) -> Cow<'_, str>) -> String {
     let claim = |claim: &Claim| ClaimToEnd {
         id: claim.id,
         token: claim.token,
-        worker: const_hex::encode(text(claim.worker.as_str()).as_bytes()),
+        worker: const_hex::encode(escape(claim.worker.as_str()).as_bytes()),
     };
     json(&claims.iter().map(claim).collect::<Vec<_>>())
 }

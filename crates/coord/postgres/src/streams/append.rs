@@ -40,7 +40,7 @@ impl Call for Publish {
     }
 
     async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<Vec<i64>>, DatabaseError> {
-        let append = append(database, calls, AppendMode::Wait);
+        let append = append(database, calls, AppendMode::WaitIfHeld);
         let rows = database.write_waiting(Append::SQL, &append.parameters()).await?;
         let answers = wake_and_answer(database, calls, &append.offsets(&rows)?);
         answers
@@ -61,7 +61,7 @@ impl Call for Publish {
             return Ok(wake_and_answer(database, calls, &[Some(offset)]));
         }
 
-        let append = append(database, calls, AppendMode::Skip);
+        let append = append(database, calls, AppendMode::SkipIfHeld);
         let rows = database.write(Append::SQL, &append.parameters()).await?;
         Ok(wake_and_answer(database, calls, &append.offsets(&rows)?))
     }
@@ -130,11 +130,11 @@ impl LateEvent {
 #[derive(Clone, Copy)]
 pub(crate) enum AppendMode {
     /// Their events are not appended.
-    Skip,
+    SkipIfHeld,
     /// The append waits. This is for a caller that commits at once.
-    Wait,
+    WaitIfHeld,
     /// The append waits, and then holds the streams itself. This is for a transaction that stays open.
-    Hold,
+    WaitAndHoldUntilCommit,
 }
 
 /// The parameters of an append. `names` and `counts` have one element for each stream, and the other arrays one for
@@ -192,9 +192,9 @@ impl<'a> Append<'a> {
             .map(|(stream, (_, count))| (stream.as_str(), count))
             .unzip();
         let mode = match mode {
-            AppendMode::Skip => "skip",
-            AppendMode::Wait => "wait",
-            AppendMode::Hold => "hold",
+            AppendMode::SkipIfHeld => "skip",
+            AppendMode::WaitIfHeld => "wait",
+            AppendMode::WaitAndHoldUntilCommit => "hold",
         };
 
         Self {

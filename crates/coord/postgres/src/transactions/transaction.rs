@@ -87,8 +87,11 @@ impl PostgresTransaction {
             return Ok(Vec::new());
         };
 
-        // `Hold` keeps the stream locked after the statement, until the transaction ends.
-        let append = Append::late(now, AppendMode::Hold, [(stream, &events)].into_iter());
+        let append = Append::late(
+            now,
+            AppendMode::WaitAndHoldUntilCommit,
+            [(stream, &events)].into_iter(),
+        );
         let rows = self.held.query(Append::SQL, &append.parameters()).await?;
         Ok(append.offsets(&rows)?.into_iter().flatten().collect())
     }
@@ -108,7 +111,7 @@ impl PostgresTransaction {
         if kept_back.is_empty() {
             held.commit().await?;
         } else {
-            let append = Append::late(held.now(), AppendMode::Wait, kept_back.iter());
+            let append = Append::late(held.now(), AppendMode::WaitIfHeld, kept_back.iter());
             held.commit_with(Append::SQL, &append.parameters()).await?;
         }
         Ok(())

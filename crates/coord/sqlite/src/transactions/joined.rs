@@ -6,7 +6,7 @@
 //!
 //! Most writes are inserts into views, such as `esker_enqueue_job`, which the SQL files in `schema.rs` define.
 
-use std::ops::RangeInclusive;
+use std::{borrow::Cow, ops::RangeInclusive};
 
 use esker_coord_api::{
     BoxFuture, Budget, CheckedJob, CheckedSchedule, Claim, Clock, EngineEffects, Error, ForeignTransaction,
@@ -123,6 +123,11 @@ impl<'t> JoinedTransaction<'t> {
     }
 }
 
+/// SQLite stores any text as it is.
+fn without_escaping(text: &str) -> Cow<'_, str> {
+    Cow::Borrowed(text)
+}
+
 /// Returns the `count` consecutive ids or offsets that end with `last`.
 fn consecutive_up_to(count: usize, last: i64) -> RangeInclusive<i64> {
     let count = i64::try_from(count).unwrap_or(i64::MAX);
@@ -221,8 +226,7 @@ impl EngineEffects for JoinedTransaction<'_> {
              FROM json_each(?2) ORDER BY key";
 
         Box::pin(async move {
-            // The closure would escape an event's key, which SQLite does not need.
-            let json = events_to_json(&events, |text| text.into());
+            let json = events_to_json(&events, without_escaping);
             let now = self.clock.now().to_string();
             self.query(PUBLISH, &[stream.as_str(), &json, &now]).await?;
             let last = self
