@@ -143,12 +143,12 @@ impl WakeHub {
     /// Wakes the listeners of this channel.
     pub fn wake(&self, channel: &Channel) {
         // No listener skips the highest number.
-        self.wake_late(channel, i64::MAX);
+        self.wake_numbered(channel, i64::MAX);
     }
 
     /// Delivers a numbered wake that may have been sent long ago. It skips the listeners that have asked only for wakes
     /// [after](Self::listen_after) that number.
-    pub fn wake_late(&self, channel: &Channel, number: i64) {
+    pub fn wake_numbered(&self, channel: &Channel, number: i64) {
         let mailboxes = lock(&self.0).listeners.get(channel).cloned();
         let mailboxes = mailboxes.into_iter().flatten();
         for mailbox in mailboxes.filter(|mailbox| number > mailbox.skips_numbers_up_to) {
@@ -322,9 +322,9 @@ mod tests {
         let hub = WakeHub::new();
         let mut early = hub.listen_after(channel("a"), 4);
         let mut late = hub.listen_after(channel("a"), 5);
-        hub.wake_late(&channel("a"), 5);
+        hub.wake_numbered(&channel("a"), 5);
         assert!(early.try_recv().unwrap().is_some() && late.try_recv().unwrap().is_none());
-        hub.wake_late(&channel("a"), 6);
+        hub.wake_numbered(&channel("a"), 6);
         assert!(early.try_recv().unwrap().is_some() && late.try_recv().unwrap().is_some());
         hub.wake(&channel("a"));
         assert!(early.try_recv().unwrap().is_some() && late.try_recv().unwrap().is_some());

@@ -100,14 +100,14 @@ struct Lane<C: Call> {
 struct QueuedCall<C: Call> {
     submitted: SubmittedCall<C>,
     /// A permit of the lane's `capacity`. A call that has moved here from another lane needs none.
-    _permit: Option<OwnedSemaphorePermit>,
+    _queue_slot: Option<OwnedSemaphorePermit>,
 }
 
 struct SubmittedCall<C: Call> {
     call: C,
     caller: oneshot::Sender<Result<C::Answer, Error>>,
     /// Keeps the `Database` from closing before the call is answered.
-    _operation: OwnedSemaphorePermit,
+    _close_guard: OwnedSemaphorePermit,
 }
 
 impl<C: Call> Batcher<C> {
@@ -126,12 +126,12 @@ impl<C: Call> Batcher<C> {
     /// call is queued, dropping the future loses only the answer (CX-10).
     pub async fn submit(&self, call: C) -> Result<C::Answer, Error> {
         let batcher = &self.0;
-        let operation = batcher.database.shared().enter().await?;
+        let close_guard = batcher.database.shared().enter().await?;
         let (caller, answer) = oneshot::channel();
         let submitted = SubmittedCall {
             call,
             caller,
-            _operation: operation,
+            _close_guard: close_guard,
         };
 
         let lane = batcher.enqueue(submitted).await;
@@ -185,8 +185,8 @@ impl<C: Call> BatcherState<C> {
     async fn enqueue(&self, submitted: SubmittedCall<C>) -> LaneId {
         loop {
             let capacity = self.lanes().capacity_for(&submitted.call);
-            let permit = capacity.clone().acquire_owned().await;
-            let permit = permit.expect("this semaphore is never closed");
+            let queue_slot = capacity.clone().acquire_owned().await;
+            let queue_slot = queue_slot.expect("this semaphore is never closed");
 
             let mut lanes = self.lanes();
             let (id, lane) = lanes.for_call(&submitted.call);
@@ -194,7 +194,7 @@ impl<C: Call> BatcherState<C> {
             if Arc::ptr_eq(&lane.capacity, &capacity) {
                 lane.waiting.push_back(QueuedCall {
                     submitted,
-                    _permit: Some(permit),
+                    _queue_slot: Some(queue_slot),
                 });
                 return id;
             }
@@ -250,7 +250,7 @@ impl<C: Call> BatcherState<C> {
         let lane = lane.or_insert_with(|| Lane::new(&self.database));
         lane.waiting.push_back(QueuedCall {
             submitted,
-            _permit: None,
+            _queue_slot: None,
         });
         drop(lanes);
         self.spawn_next_batch(LaneId::Named(name));
@@ -332,11 +332,11 @@ impl<C: Call> RunningBatch<C> {
     /// Waits on the server for the held transaction, once this lane has a permit for that. Until then, it retries
     /// without waiting, and returns as soon as any of the calls has succeeded.
     async fn execute_blocked(database: &Database, calls: &[&C]) -> Result<Vec<Option<C::Answer>>, Error> {
-        let mut permit = pin!(database.shared().connections.permit_for_lane());
+        let mut server_wait_permit = pin!(database.shared().connections.permit_for_lane());
         let mut pause = FIRST_PAUSE;
         loop {
-            if let Ok(permit) = timeout(pause, &mut permit).await {
-                let _permit = permit?;
+            if let Ok(acquired) = timeout(pause, &mut server_wait_permit).await {
+                let _server_wait_permit = acquired?;
                 return Ok(C::run(database, calls).await?.into_iter().map(Some).collect());
             }
             let answers = C::run_unless_held(database, calls).await?;

@@ -183,7 +183,7 @@ impl Watcher {
         } else {
             for (id, channel) in &unread.channels {
                 // The id lets the hub skip the listeners that have asked only for later wakes.
-                self.shared.hub.wake_late(channel, *id);
+                self.shared.hub.wake_numbered(channel, *id);
             }
         }
         Ok(())
