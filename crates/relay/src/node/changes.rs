@@ -226,7 +226,7 @@ impl Node {
                 .history
                 .undoable(*number)
                 .map_err(ChangeError::Invalid)?;
-            let made = settings.stored.history.reversed_by_undo(made);
+            let made = settings.stored.history.undo_target(made);
             if made.removed_expired_member(at) {
                 return Err(ChangeError::Invalid(format!(
                     "change {number} removed a membership whose time is over; add the member again instead"

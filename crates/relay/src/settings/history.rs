@@ -266,13 +266,18 @@ impl History {
 
     /// Returns the change that an undo of `made` reverses. For a repeated ban, that is the first of those bans
     /// (RELAY-260).
-    pub(crate) fn reversed_by_undo<'h>(&'h self, mut made: &'h AppliedChange) -> &'h AppliedChange {
+    pub(crate) fn undo_target<'h>(&'h self, mut made: &'h AppliedChange) -> &'h AppliedChange {
         while made.repeats_ban()
             && let Some(previous) = made.previous.and_then(|number| self.get(number))
         {
             made = previous;
         }
         made
+    }
+
+    /// Returns the change that an undo of `made` applies to its entry.
+    pub(crate) fn change_that_undoes(&self, made: &AppliedChange) -> Change {
+        self.undo_target(made).inverse()
     }
 
     /// The change with a number, if it can be undone. The error says why it cannot.

@@ -187,8 +187,8 @@ impl StoredSettings {
 
     /// True if a change's entry has the value that its undo would give it.
     pub(crate) fn is_undone(&self, made: &AppliedChange) -> bool {
-        let inverse = self.history.reversed_by_undo(made).inverse();
-        self.get(inverse.subject, &inverse.entry) == inverse.value.as_ref()
+        let undo = self.history.change_that_undoes(made);
+        self.get(undo.subject, &undo.entry) == undo.value.as_ref()
     }
 
     /// True if a [checked](Change::checked) change asks for what is in force already. Another reason for a ban or a membership makes no

@@ -196,10 +196,7 @@ fn undo(console: &Console, action: &[&AppliedChange]) -> Markup {
     // The operator needs the right to make the change that reverses this one.
     let may = |record: &AppliedChange| {
         settings
-            .check_permission(
-                console.by,
-                &settings.stored.history.reversed_by_undo(record).inverse(),
-            )
+            .check_permission(console.by, &settings.stored.history.change_that_undoes(record))
             .is_ok()
     };
     let undoable: Vec<_> = action
