@@ -27,9 +27,9 @@ pub fn removes((author, until): (PublicKey, i64), owner: PublicKey, created_at: 
     owner == author && created_at <= until
 }
 
-/// True if a vanish request addresses every relay.
+/// True if a vanish request addresses every relay. False for every other kind.
 pub fn names_all_relays(request: &Event) -> bool {
-    relays(request).any(|relay| relay == ALL_RELAYS)
+    request.kind() == kind::VANISH && relays(request).any(|relay| relay == ALL_RELAYS)
 }
 
 /// The relays that a vanish request names: the values of its `relay` tags.
@@ -44,7 +44,7 @@ pub fn relays(request: &Event) -> impl Iterator<Item = &str> {
 mod tests {
     use esker_nostr::Keys;
 
-    use super::{honours, removes};
+    use super::{honours, names_all_relays, removes};
 
     fn request(relays: &[&str]) -> esker_nostr::Event {
         let tags: Vec<_> = relays.iter().map(|relay| vec!["relay", relay]).collect();
@@ -84,10 +84,9 @@ mod tests {
     #[test]
     fn store_d06_only_kind_62_and_only_the_relay_tag_count() {
         let keys = Keys::from_seed(1);
-        assert!(!honours(
-            &keys.sign(1, 1, &[vec!["relay", "ALL_RELAYS"]], ""),
-            &[]
-        ));
+        let note = keys.sign(1, 1, &[vec!["relay", "ALL_RELAYS"]], "");
+        assert!(!honours(&note, &[]));
+        assert!(!names_all_relays(&note));
         assert!(!honours(
             &keys.sign(62, 1, &[vec!["r", "ALL_RELAYS"], vec!["relay"]], "ALL_RELAYS"),
             &[]
