@@ -2,9 +2,10 @@
 
 #![cfg(test)]
 
+use axum::Router;
 use esker_coord_runtime::{Activity, NewJob, QueueOptions, VersionStart, Worker, engine, is_failing};
 
-use super::{add_failing_consumer, open_with_clock};
+use super::{add_failing_consumer, open, open_with_clock};
 
 #[tokio::test]
 async fn ci_22_a_page_that_is_exactly_full_offers_no_more() {
@@ -145,5 +146,93 @@ fn ci_33_a_queue_with_scheduled_jobs_fails_if_all_runs_of_the_last_hour_have() {
         (vec![failed(10), done(60)], true, true),
     ] {
         assert_eq!(is_failing(&minutes, has_scheduled_jobs), expected, "{minutes:?}");
+    }
+}
+
+#[tokio::test]
+async fn ci_22_the_overview_shows_the_hundred_queues_that_most_need_attention() {
+    let (store, _, mut browser) = open("mails").await;
+    for number in 0..150 {
+        let queue = store
+            .queue(&format!("task-{number:03}"), QueueOptions::default())
+            .unwrap();
+        let id = queue.enqueue("hello").await.unwrap();
+        if number < 149 {
+            assert!(queue.cancel(id).await.unwrap());
+        }
+    }
+    let rows = |page: &str| page.matches(r#"<tr data-key="task-"#).count();
+
+    let overview = browser
+        .sees("", &["task-149<", "task-098<", "All 150 queues"])
+        .await;
+    assert_eq!(rows(&overview), 100);
+    let first = browser
+        .sees("?queues=", &["task-000<", "task-099<", "?queues=task-100"])
+        .await;
+    assert_eq!(rows(&first), 100);
+    let last = browser
+        .sees("?queues=task-050", &["task-050<", "task-149<"])
+        .await;
+    assert!(!last.contains("Next queues") && !last.contains("All 100"));
+}
+
+#[tokio::test]
+async fn ci_22_pages_and_metrics_stay_bounded_beside_many_streams_consumers_and_locks() {
+    let (store, _, mut browser) = open("mails").await;
+    for number in 0..101 {
+        let stream = store.stream(&format!("user-{number:03}")).unwrap();
+        stream.publish("hello").await.unwrap();
+        store
+            .stream("user-000")
+            .unwrap()
+            .save_offset(&format!("tab-{number:03}"), 0)
+            .await
+            .unwrap();
+        store
+            .try_lock(&format!("cart-{number:03}"), "ann", 90)
+            .await
+            .unwrap();
+    }
+
+    let shown = [
+        "user-099<",
+        "?streams=user-100",
+        "tab-004",
+        "All 101 consumers",
+        "cart-099",
+        "101 locks",
+    ];
+    let overview = browser.sees("", &shown).await;
+    assert!(
+        ["user-100<", "tab-005", "cart-100"]
+            .iter()
+            .all(|hidden| !overview.contains(hidden))
+    );
+    let last_streams = browser
+        .sees("?streams=user-001", &["user-001<", "user-100<"])
+        .await;
+    assert!(!last_streams.contains("Next streams"));
+
+    let consumers = browser
+        .sees("?stream=user-000", &["tab-099", "after=tab-099"])
+        .await;
+    assert!(!consumers.contains("tab-100"));
+    let last_consumers = browser.sees("?stream=user-000&after=tab-000", &["tab-100"]).await;
+    assert!(!last_consumers.contains("Next consumers"));
+
+    browser.app = Router::new().nest("/jobs", esker_dashboard::metrics(store));
+    let first = r#"{stream="user-000",consumer="tab-000"}"#;
+    let lines = [("lag_events", 1), ("lag_seconds", 0), ("failed_attempts", 0)]
+        .map(|(metric, value)| format!("esker_consumer_{metric}{first} {value}\n"));
+    let metrics = browser.sees("", &lines.each_ref().map(String::as_str)).await;
+    assert_eq!(metrics.matches("esker_consumer_lag_events{").count(), 100);
+
+    let (_, alerts) = include_str!("../../../../../packaging/alerts.yml")
+        .split_once("name: esker-jobs")
+        .unwrap();
+    let words = alerts.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
+    for name in words.filter(|word| word.starts_with("esker_")) {
+        assert!(metrics.contains(&format!("# HELP {name} ")), "{name}");
     }
 }
