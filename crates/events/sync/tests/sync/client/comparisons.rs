@@ -2,10 +2,12 @@
 
 use esker_events_sync::{ClientMirrorBuilder, Status};
 use esker_nostr::Keys;
-use esker_testing::relay::{Fault, Reconciliation};
-use tokio::time::sleep;
+use esker_testing::relay::{Fault, Oversize, Reconciliation};
+use tokio::time::{sleep, timeout};
 
-use super::{DAY, HOUR, builder, interrupt, ms, notes_by, reaches, up_to_date, uploaded, without_nip_77};
+use super::{
+    DAY, HOUR, builder, download_once, interrupt, ms, notes_by, reaches, up_to_date, uploaded, without_nip_77,
+};
 use crate::support::{MINUTE, NOW, Pair, event, notes, script};
 
 /// The author of the canary: an old note that only a full comparison downloads.
@@ -264,4 +266,97 @@ async fn sync_09_a_refused_download_alone_waits_for_its_retry_and_shows_each_rea
     assert!(!has_compared(&pair).await);
     let gap = |reason| format!("the relay did not serve some events: blocked: {reason}");
     assert_eq!(mirror.status().doubts, ["first", "second"].map(gap));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_07_a_backdated_event_is_found_after_a_day_across_restarts() {
+    let pair = without_nip_77();
+    pair.add_there(&notes(0..1));
+    download_once(&pair, notes_by([1])).await;
+    pair.add_there(&notes(1..2));
+    for (pause, expected) in [(DAY - 60, 1), (60, 2)] {
+        pair.clock.advance(pause);
+        download_once(&pair, notes_by([1])).await;
+        assert_eq!(pair.here().await.len(), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_07_a_running_mirror_compares_both_directions_at_its_interval_and_on_request() {
+    let pair = without_nip_77();
+    pair.add_here(&notes(0..1)).await;
+    pair.add_there(&[event(2, 1, NOW - DAY, "theirs")]);
+    let builder = builder(&pair).download([notes_by([2])]).upload([notes_by([1])]);
+    let mut mirror = up_to_date(builder.compare_every(30 * MINUTE)).await;
+
+    for is_requested in [false, true] {
+        pair.relay.remove(|time| time == NOW - HOUR);
+        pair.store.delete([notes_by([2])].into()).await.unwrap();
+        sleep(27 * MINUTE).await;
+        assert_eq!(pair.counts().await, (1, 1));
+        if is_requested {
+            mirror.compare_now();
+            reaches(&mut mirror, Status::is_up_to_date).await;
+        } else {
+            sleep(5 * MINUTE).await;
+        }
+        assert_eq!(pair.counts().await, (2, 2));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_07_a_refusal_is_retried_after_an_hour() {
+    let pair = Pair::new(script(|script| {
+        script.refusals = [("0".into(), "blocked: no".into())].into();
+    }));
+    pair.add_here(&notes(0..1)).await;
+    let mirror = builder(&pair).upload([notes_by([1])]).try_start().unwrap();
+    for (pause, is_delivered) in [(0, false), (HOUR - 300, false), (300, true)] {
+        pair.clock.advance(pause);
+        sleep(MINUTE).await;
+        assert_eq!(mirror.status().is_up_to_date(), is_delivered, "{mirror:?}");
+        assert_eq!(pair.there().len(), usize::from(is_delivered));
+        pair.relay.change(|script| script.refusals.clear());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_09_a_refused_upload_is_retried_on_each_connection() {
+    for restarts in [false, true] {
+        let pair = without_nip_77();
+        pair.relay
+            .change(|script| script.refusals = [("0".into(), "blocked: no".into())].into());
+        pair.add_here(&notes(0..1)).await;
+        let app = || builder(&pair).upload([notes_by([1])]);
+        let mut mirror = app().try_start().unwrap();
+        sleep(2 * MINUTE).await;
+
+        for attempts in 2..7 {
+            interrupt(&pair, &mut mirror, restarts.then(app)).await;
+            assert_eq!(pair.relay.heard("EVENT").len(), attempts);
+            assert!(
+                mirror
+                    .status()
+                    .to_string()
+                    .ends_with("1 refused there (blocked: no)")
+            );
+        }
+
+        pair.relay.change(|script| script.refusals.clear());
+        interrupt(&pair, &mut mirror, restarts.then(app)).await;
+        assert_eq!(pair.counts().await, (1, 1));
+        assert!(mirror.status().is_up_to_date(), "{mirror:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_09_an_upload_that_costs_the_connection_is_not_retried_endlessly() {
+    let pair = Pair::new(script(|script| {
+        script.most_bytes = Some((2_000, Oversize::Disconnect));
+    }));
+    pair.add_here(&[event(1, 1, NOW, &"x".repeat(3_000))]).await;
+    let mut mirror = builder(&pair).upload([notes_by([1])]).try_start().unwrap();
+    sleep(10 * MINUTE).await;
+    assert_eq!(mirror.next_status().await.unwrap().refused_events(), 1);
+    assert!(timeout(10 * MINUTE, mirror.next_status()).await.is_err());
 }

@@ -4,14 +4,15 @@ use std::{collections::BTreeSet, slice};
 
 use esker_events_sync::Status;
 use esker_nostr::{Event, EventFields as _, Filter, Keys};
-use esker_testing::relay::Fault;
+use esker_testing::relay::{Fault, Oversize, Reconciliation};
 use tokio::time::sleep;
 
 use super::{
-    DAY, HOUR, builder, deletion, download_once, first_pages, geology, ids, is_for_deletions,
-    is_subscription, notes_by, reaches, requests, tagged, texts, up_to_date, without_nip_77,
+    DAY, HOUR, both_sorts_of_relay, builder, deletion, download_once, first_pages, geology, ids,
+    is_for_deletions, is_subscription, notes_by, reaches, requests, served, tagged, texts, up_to_date,
+    without_nip_77,
 };
-use crate::support::{MINUTE, NOW, Pair, event};
+use crate::support::{MINUTE, NOW, Pair, event, notes, script};
 
 fn all_deletions() -> Filter {
     Filter::default().kinds([5])
@@ -303,4 +304,169 @@ async fn sync_10_a_lookup_names_no_author_whose_events_are_outside_the_filters()
         lookups(&pair, before),
         texts([deletions_by([3]).since(midnight - DAY)])
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_03_a_feed_learns_of_its_own_deletions_live_and_after_any_gap() {
+    for gap in [None, Some(HOUR / 2), Some(2 * HOUR), Some(2 * DAY)] {
+        for filter in [geology(), notes_by([2]).kinds([1, 30_023])] {
+            let pair = Pair::new(script(|_| {}));
+            let kept = tagged(1, NOW - DAY, "kept");
+            let note = tagged(1, NOW - DAY, "note");
+            pair.add_there(&[kept.clone(), note.clone(), tagged(30_023, NOW - DAY, "article")]);
+            let mirror = up_to_date(builder(&pair).download([filter.clone()])).await;
+            if gap.is_some() {
+                mirror.stop().await;
+            }
+
+            let address = format!("30023:{}:article", note.pubkey());
+            let by_address = Keys::from_seed(2).sign(5, NOW, &[vec!["a", &address]], "");
+            let by_id = deletion(2, NOW, &note);
+            let by_stranger = deletion(3, NOW + 1, &kept);
+            let unrelated = deletion(2, NOW + 2, &event(2, 1, NOW, "elsewhere"));
+            pair.add_there(&[by_address.clone(), by_id.clone(), by_stranger, unrelated]);
+
+            if let Some(gap) = gap {
+                pair.clock.advance(gap);
+                download_once(&pair, filter).await;
+            } else {
+                sleep(MINUTE).await;
+            }
+            assert_eq!(pair.here().await, ids([&kept, &by_address, &by_id]), "{gap:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_03_old_deletions_are_looked_up_without_reading_everybodys() {
+    let pair = without_nip_77();
+    // The first lookup ends in the middle of a second.
+    let cached: Vec<_> = (0..270)
+        .map(|n| tagged(1, NOW - DAY - n / 20, &n.to_string()))
+        .collect();
+    pair.add_here(&cached).await;
+    for (note, time) in cached[235..].iter().zip(NOW - HOUR..) {
+        pair.add_there(&[deletion(2, time, note)]);
+    }
+    for note in notes(0..20) {
+        pair.add_there(&[deletion(1, NOW, &note)]);
+    }
+
+    download_once(&pair, geology()).await;
+    assert_eq!(pair.store.count([geology()].into()).await.unwrap(), 235);
+    assert_eq!(served(&pair), 35 + 1);
+
+    pair.clock.advance(2 * HOUR);
+    download_once(&pair, geology()).await;
+    assert_eq!(served(&pair), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_03_a_deletion_right_behind_its_note_is_applied() {
+    let pair = without_nip_77();
+    let _mirror = up_to_date(builder(&pair).download([geology()])).await;
+    let note = tagged(1, NOW, "oops");
+    let request = deletion(2, NOW, &note);
+    pair.add_there(&[note, request.clone()]);
+    sleep(MINUTE).await;
+    assert_eq!(pair.here().await, ids([&request]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_03_a_feed_stays_live_if_the_subscription_for_deletions_is_refused() {
+    let pair = Pair::new(script(|script| {
+        script.faults = [(2, Fault::Refuse("blocked: name an author or a tag".into()))].into();
+    }));
+    let mut mirror = builder(&pair).download([geology()]).try_start().unwrap();
+    sleep(MINUTE).await;
+    assert!(mirror.status().to_string().contains("arrive late"), "{mirror:?}");
+
+    let note = tagged(1, NOW, "granite");
+    let request = deletion(2, NOW, &note);
+    pair.add_there(&[note.clone(), request.clone()]);
+    sleep(MINUTE).await;
+    assert_eq!(pair.here().await, ids([&note]));
+
+    pair.relay.set_down(true);
+    pair.relay.set_down(false);
+    reaches(&mut mirror, |status| status.figures.stored == 2).await;
+    assert_eq!(pair.here().await, ids([&request]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_03_feeds_and_deletions_arrive_within_a_relays_limits() {
+    let scripts = [
+        script(|script| script.most_subscriptions = Some(1)),
+        script(|script| script.most_subscriptions = Some(2)),
+        script(|script| script.most_values = Some(10)),
+        script(|script| script.reconciliation = Reconciliation::Fatal),
+        script(|script| script.most_bytes = Some((2_000, Oversize::Disconnect))),
+    ];
+    for script in scripts {
+        let pair = Pair::new(script.clone());
+        let cached: Vec<_> = (0..40).map(|n| tagged(1, NOW - DAY - n, "")).collect();
+        pair.add_here(&cached).await;
+        pair.add_there(&[
+            deletion(2, NOW - HOUR, &cached[0]),
+            deletion(2, NOW - HOUR - 1, &cached[1]),
+        ]);
+        let mut mirror = builder(&pair).download([geology()]).try_start().unwrap();
+        reaches(&mut mirror, |status| status.figures.stored == 2).await;
+
+        let now = pair.clock.now();
+        pair.add_there(&[tagged(1, now, "new"), deletion(2, now, &cached[2])]);
+        reaches(&mut mirror, |status| status.figures.stored == 4).await;
+        assert_eq!(
+            pair.store.count([geology()].into()).await.unwrap(),
+            38,
+            "{script:?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_03_a_note_from_another_relay_gets_its_deletion() {
+    for (time, is_stopped) in [(NOW - DAY, false), (NOW - DAY, true), (NOW + 30, false)] {
+        let pair = without_nip_77();
+        let note = tagged(1, time, "deleted");
+        let request = deletion(2, time + 1, &note);
+        pair.add_there(&[request.clone(), deletion(3, NOW, &note)]);
+        let mirror = up_to_date(builder(&pair).download([geology()])).await;
+        if is_stopped {
+            mirror.stop().await;
+        }
+
+        let mut other = without_nip_77();
+        other.store = std::sync::Arc::clone(&pair.store);
+        other.url = "ws://other.test";
+        other.add_there(&[note]);
+        download_once(&other, geology()).await;
+        if is_stopped {
+            download_once(&pair, geology()).await;
+        }
+        sleep(MINUTE).await;
+        assert_eq!(pair.here().await, ids([&request]), "{time}, {is_stopped}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_10_a_download_names_no_local_event() {
+    for pair in both_sorts_of_relay() {
+        let tags = [vec!["t", "geology"], vec!["d", "secret-title"]];
+        let draft = Keys::from_seed(1).sign(30_024, NOW - HOUR, &tags, "");
+        let article = tagged(30_023, NOW - HOUR, "secret-title");
+        let public = tagged(1, NOW - DAY, "public");
+        pair.add_here(&[draft.clone(), article.clone()]).await;
+        pair.add_there(slice::from_ref(&public));
+        download_once(&pair, Filter::default().tag('t', ["geology"])).await;
+
+        let heard = ["REQ", "COUNT", "EVENT", "NEG-OPEN", "NEG-MSG"].map(|verb| pair.relay.heard(verb));
+        let heard = format!("{heard:?}");
+        assert!(heard.contains(&public.id().to_string()));
+        assert!(!heard.contains("secret-title"));
+        assert!(!heard.contains(&draft.pubkey().to_string()));
+        for id in ids([&draft, &article]) {
+            assert!(!heard.contains(&id), "{heard}");
+        }
+    }
 }

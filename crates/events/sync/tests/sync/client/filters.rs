@@ -173,3 +173,106 @@ async fn sync_02_a_change_does_not_hide_that_the_mirror_is_offline() {
     mirror.set_downloads([notes_by([1])]);
     assert!(matches!(mirror.status().phase, Phase::Interrupted(_)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn sync_01_each_direction_has_its_own_filters() {
+    for pair in both_sorts_of_relay() {
+        let mut mirror = None;
+        let mut transferred = Vec::new();
+        for content in ["stored", "live"] {
+            let ours = [
+                event(1, 1, NOW, content),
+                event(1, 4, NOW, content),
+                event(2, 1, NOW, content),
+            ];
+            let theirs = [event(2, 1, NOW - 1, content), event(1, 1, NOW - 1, content)];
+            pair.add_here(&ours).await;
+            pair.add_there(&theirs);
+            transferred.extend([ours[0].clone(), theirs[0].clone()]);
+
+            mirror.get_or_insert_with(|| {
+                builder(&pair)
+                    .download([notes_by([2])])
+                    .upload([notes_by([1])])
+                    .try_start()
+                    .unwrap()
+            });
+            sleep(MINUTE).await;
+            assert_eq!(&pair.here().await & &pair.there(), ids(&transferred));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_01_an_empty_list_and_a_search_transfer_nothing() {
+    let search = notes_by([1]).search("granite");
+    for (filters, is_complete) in [(vec![], true), (vec![notes_by([])], true), (vec![search], false)] {
+        let pair = without_nip_77();
+        let mirror = builder(&pair)
+            .download(filters.clone())
+            .upload(filters)
+            .try_start()
+            .unwrap();
+        for round in [0, 2] {
+            pair.add_here(&notes(round..round + 1)).await;
+            pair.add_there(&notes(round + 1..round + 2));
+            sleep(MINUTE).await;
+        }
+        assert_eq!(pair.counts().await, (2, 2));
+        assert_eq!(pair.relay.heard("REQ").len(), 0);
+        assert_eq!(mirror.status().is_up_to_date(), is_complete, "{mirror:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_02_a_waiting_event_is_not_sent_once_its_filter_is_gone() {
+    for restarts in [false, true] {
+        let pair = without_nip_77();
+        let mut mirror = up_to_date(builder(&pair).upload([notes_by([1, 2])])).await;
+        pair.relay.set_down(true);
+        let written = [event(1, 1, NOW, "public"), event(2, 1, NOW, "withdrawn")];
+        pair.add_here(&written).await;
+        sleep(MINUTE).await;
+        assert_eq!(mirror.status().waiting, 2);
+
+        if restarts {
+            mirror.stop().await;
+            mirror = builder(&pair).upload([notes_by([1])]).try_start().unwrap();
+        } else {
+            mirror.set_uploads([notes_by([1])]);
+        }
+        pair.relay.set_down(false);
+        reaches(&mut mirror, Status::is_up_to_date).await;
+        assert_eq!(pair.there(), ids(&written[..1]));
+
+        mirror.set_uploads([notes_by([1, 2])]);
+        reaches(&mut mirror, Status::is_up_to_date).await;
+        assert_eq!(pair.there(), ids(&written));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_02_an_unfinished_download_stops_with_its_filter_and_completes_when_it_returns() {
+    let pair = without_nip_77();
+    pair.relay.change(|script| {
+        script.cap = Some(5);
+        script.request_rate = Some(Rate::per_minute(8));
+    });
+    pair.add_there(&notes(0..100));
+    let mut mirror = builder(&pair).download([notes_by([1])]).try_start().unwrap();
+    sleep(MINUTE / 2).await;
+    let partial = pair.counts().await;
+    assert!((2..100).contains(&partial.0));
+
+    mirror.set_downloads([]);
+    sleep(10 * MINUTE).await;
+    assert_eq!(pair.counts().await, partial);
+    assert_eq!(pair.relay.heard("CLOSE").len(), pair.relay.heard("REQ").len());
+
+    mirror.set_downloads([]);
+    assert!(mirror.status().is_up_to_date());
+    mirror.set_downloads([notes_by([1])]);
+    assert_eq!(mirror.status().phase, Phase::CatchingUp);
+    reaches(&mut mirror, Status::is_up_to_date).await;
+    assert_eq!(pair.counts().await, (100, 100));
+}

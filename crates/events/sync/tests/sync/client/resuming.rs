@@ -2,14 +2,15 @@
 
 use esker_events_sync::Status;
 use esker_nostr::{Filter, Keys};
-use esker_testing::relay::Rate;
+use esker_testing::relay::{Fault, Rate};
 use tokio::time::sleep;
 
 use super::{
-    DAY, builder, checkpoints, download_once, first_pages, interrupt, is_for_deletions, notes_by, reaches,
-    requests, texts, up_to_date, without_nip_77,
+    DAY, HOUR, both_sorts_of_relay, builder, checkpoints, download_once, first_pages, geology, ids,
+    interrupt, is_for_deletions, notes_by, reaches, requests, served, tagged, texts, up_to_date,
+    without_nip_77,
 };
-use crate::support::{MINUTE, NOW, Pair, notes};
+use crate::support::{MINUTE, NOW, Pair, event, notes};
 
 /// The filters that the mirror has begun to download, after skipping some `REQ`s.
 fn downloads(pair: &Pair, skipped: usize) -> Vec<Filter> {
@@ -204,4 +205,202 @@ async fn sync_06_an_interrupted_history_with_a_limit_is_completed() {
 
     download_once(&pair, newest).await;
     assert_eq!(pair.counts().await, (40, 50));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_04_checkpoints_neither_pile_up_nor_grow() {
+    let pair = without_nip_77();
+    let mut sizes = Vec::new();
+    for author in 1..=40 {
+        download_once(&pair, notes_by([author])).await;
+        let saved = checkpoints(&pair).await;
+        assert_eq!(saved.len(), 1);
+        sizes.push(saved[0].1.len());
+    }
+    assert_eq!(sizes[0], sizes[39]);
+
+    let _mirror = up_to_date(builder(&pair).named("second").download([geology()])).await;
+    assert_eq!(checkpoints(&pair).await.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_04_a_live_download_does_not_rewrite_the_checkpoint_but_an_upload_does() {
+    let pair = without_nip_77();
+    let _mirror = up_to_date(builder(&pair).download([notes_by([2])]).upload([notes_by([1])])).await;
+    let before = checkpoints(&pair).await;
+    pair.add_there(&[event(2, 1, NOW, "theirs")]);
+    sleep(MINUTE).await;
+    assert_eq!(checkpoints(&pair).await, before);
+
+    pair.add_here(&notes(0..1)).await;
+    sleep(MINUTE).await;
+    assert_ne!(checkpoints(&pair).await, before);
+    assert_eq!(pair.counts().await, (2, 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_05_only_what_was_added_gets_its_history() {
+    let pair = without_nip_77();
+    pair.add_there(&notes(0..1_000));
+    pair.add_there(&[event(2, 1, NOW - DAY, "followed"), event(1, 7, NOW - DAY, "+")]);
+    let since = NOW - 990 * HOUR + 1;
+    let mut mirror = up_to_date(builder(&pair).download([notes_by([1]).since(since)])).await;
+    assert_eq!(served(&pair), 989);
+
+    for (filter, added) in [
+        (notes_by([1]), 11),
+        (notes_by([1, 2]), 1),
+        (notes_by([1, 2]).kinds([1, 7]), 1),
+        (notes_by([1]), 0),
+        (notes_by([1, 2]), 1),
+    ] {
+        mirror.set_downloads([filter]);
+        reaches(&mut mirror, Status::is_up_to_date).await;
+        assert_eq!(served(&pair), added + 1);
+    }
+    assert_eq!(pair.counts().await, (1_002, 1_002));
+    mirror.stop().await;
+
+    download_once(&pair, notes_by([1, 2])).await;
+    assert_eq!(served(&pair), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_05_a_filter_with_a_limit_covers_only_itself() {
+    let pair = without_nip_77();
+    pair.add_there(&notes(0..30));
+    for (limit, expected) in [(Some(10), 10), (Some(10), 1), (Some(20), 20), (None, 30)] {
+        download_once(
+            &pair,
+            Filter {
+                limit,
+                ..notes_by([1])
+            },
+        )
+        .await;
+        assert_eq!(served(&pair), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_06_a_restart_overlaps_by_ten_minutes_and_two_more_days_for_gift_wraps() {
+    for pair in both_sorts_of_relay() {
+        let filter = Filter::default().kinds([1, 1059]);
+        download_once(&pair, filter.clone()).await;
+
+        let edge = NOW - 600;
+        let found = [
+            event(2, 1, NOW + HOUR, ""),
+            event(2, 1, edge, ""),
+            event(2, 1059, edge - 2 * DAY, ""),
+        ];
+        pair.add_there(&found);
+        pair.add_there(&[event(2, 1, edge - 1, ""), event(2, 1059, edge - 2 * DAY - 1, "")]);
+        pair.clock.advance(2 * HOUR);
+        download_once(&pair, filter).await;
+        assert_eq!(pair.here().await, ids(&found));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_06_a_restart_uploads_new_events_without_reading_the_old_ones() {
+    let pair = without_nip_77();
+    pair.add_here(&notes(0..50)).await;
+    pair.add_there(&notes(0..50));
+    up_to_date(builder(&pair).upload([notes_by([1])]))
+        .await
+        .stop()
+        .await;
+    assert_eq!(served(&pair), 50);
+
+    pair.add_here(&notes(50..52)).await;
+    let _mirror = up_to_date(builder(&pair).upload([notes_by([1])])).await;
+    assert_eq!(pair.counts().await, (52, 52));
+    assert_eq!(served(&pair), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_06_an_interrupted_history_continues_where_it_was() {
+    let pair = without_nip_77();
+    pair.relay.change(|script| {
+        script.cap = Some(5);
+        script.request_rate = Some(Rate::per_minute(12));
+    });
+    pair.add_there(&notes(0..100));
+    let mirror = builder(&pair).download([notes_by([1])]).try_start().unwrap();
+    sleep(MINUTE / 2).await;
+    mirror.stop().await;
+    let first_run = served(&pair);
+    assert!((10..90).contains(&first_run));
+
+    download_once(&pair, notes_by([1, 2])).await;
+    assert_eq!(pair.counts().await, (100, 100));
+    // The subscription repeats one note, and so does the first page.
+    assert_eq!(served(&pair), 100 - first_run + 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_06_time_counts_as_contact_unless_the_machine_is_suspended() {
+    for is_suspended in [false, true] {
+        let pair = without_nip_77();
+        let mirror = up_to_date(builder(&pair).download([notes_by([1])])).await;
+        if is_suspended {
+            // The connection still seems to be open, but answers no request.
+            pair.relay
+                .change(|script| script.random_faults = Some((1, vec![Fault::Stall])));
+            pair.clock.advance(2 * HOUR);
+            sleep(5 * MINUTE).await;
+        } else {
+            sleep(120 * MINUTE).await;
+        }
+        mirror.stop().await;
+
+        pair.relay.change(|script| script.random_faults = None);
+        pair.add_there(&[
+            event(1, 1, NOW + HOUR, "meanwhile"),
+            event(1, 1, NOW + 2 * HOUR, "newest"),
+        ]);
+        download_once(&pair, notes_by([1])).await;
+        assert_eq!(pair.here().await.len(), 1 + usize::from(is_suspended));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_06_an_interrupted_upload_with_an_indivisible_filter_is_completed() {
+    let pair = without_nip_77();
+    pair.relay.change(|script| {
+        script.cap = Some(5);
+        script.request_rate = Some(Rate::per_minute(5));
+    });
+    let stored: Vec<_> = (0..40).map(|n| tagged(1, NOW - n, "")).collect();
+    pair.add_here(&stored).await;
+    pair.add_there(&stored[..39]);
+
+    let filter = Filter::parse(br#"{"&t":["geology"]}"#).unwrap();
+    let mirror = builder(&pair).upload([filter.clone()]).try_start().unwrap();
+    sleep(MINUTE / 2).await;
+    mirror.stop().await;
+    assert_eq!(pair.counts().await, (40, 39));
+
+    let _mirror = up_to_date(builder(&pair).upload([filter])).await;
+    assert_eq!(pair.counts().await, (40, 40));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_05_an_author_who_is_followed_again_gets_the_whole_history() {
+    for (remaining, waits) in [(vec![], true), (vec![2], true), (vec![2], false)] {
+        let pair = without_nip_77();
+        pair.add_there(&notes(0..3));
+        let mut mirror = up_to_date(builder(&pair).download([notes_by([1, 2])])).await;
+        pair.store.delete([notes_by([1])].into()).await.unwrap();
+        mirror.set_downloads([notes_by(remaining)]);
+        if waits {
+            sleep(MINUTE).await;
+        }
+
+        pair.add_there(&notes(3..6));
+        mirror.set_downloads([notes_by([1, 2])]);
+        reaches(&mut mirror, Status::is_up_to_date).await;
+        assert_eq!(pair.counts().await, (6, 6));
+    }
 }
