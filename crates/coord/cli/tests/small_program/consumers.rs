@@ -59,3 +59,28 @@ async fn cs_29_the_commands_set_a_version_with_or_without_a_rewind_and_pause_a_c
     stream.trim_to(1).await.unwrap();
     assert_eq!(after("stream set-version s c 1").await, (1, 0, 2, false));
 }
+
+#[tokio::test]
+async fn cs_27_the_commands_take_no_unhandled_event_from_a_consumer_unless_they_are_forced() {
+    let (folder, store) = new_store().await;
+    let stream = store.stream("s").unwrap();
+    stream.publish_batch(["x"; 5]).await.unwrap();
+    stream.save_offset("c", 2).await.unwrap();
+
+    for (line, code) in [
+        ("stream trim s 3", 1),
+        ("stream trim s 2", 0),
+        ("stream seek s c --start", 1),
+        ("stream trim s 3 --force", 0),
+        ("stream seek s c --start --force", 0),
+    ] {
+        let (found, output) = run(&folder, None, &words(line));
+        assert_eq!(found, code, "{line}: {output}");
+    }
+    assert!(
+        run(&folder, None, &words("stream skip s c 1"))
+            .1
+            .ends_with("to pass them, skip 3\n")
+    );
+    assert_eq!(stream.read_since(0, 9).await.unwrap().len(), 2);
+}
