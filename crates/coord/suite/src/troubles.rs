@@ -39,7 +39,9 @@ pub async fn ci_21_a_job_that_is_due_over_two_minutes_after_its_refusal_waits_fo
         world.advance(2).await;
         let snooze = async |_: &Attempt| Err(JobError::snooze_for(secs(due_after - 2)));
         jobs.work_ready(snooze).await.unwrap();
-        assert_eq!(longest_wait(&world).await, is_waiting.then_some((id, 2)));
+        // Only jobs that are due within a minute are looked at.
+        world.advance(60).await;
+        assert_eq!(longest_wait(&world).await, is_waiting.then_some((id, 62)));
         assert!(jobs.cancel(id).await.unwrap());
     }
 }

@@ -12,6 +12,8 @@ use crate::{
 async fn cq_41_the_cheaper_statement_takes_only_a_lone_job() {
     let database = Database::with_tables();
     let store = database.open_ready(options(&Clock::manual(1000))).await;
+    // The wakes of its enqueues are statements too.
+    let producer = database.open_ready(options(&Clock::manual(1000))).await;
     let ready = |priority| NewJob::new("x").priority(priority);
     let delayed = |priority| ready(priority).start(Start::After(60));
 
@@ -25,15 +27,16 @@ async fn cq_41_the_cheaper_statement_takes_only_a_lone_job() {
     ];
     for (name, jobs, claimed, statements) in cases {
         let queue = store.queue(name, QueueOptions::default()).unwrap();
+        let produced = producer.queue(name, QueueOptions::default()).unwrap();
         let claim = async || {
             let before = stats(&store).statements;
             let jobs = queue.claim_batch("w", 10).await.unwrap();
             (jobs.len(), stats(&store).statements - before)
         };
-        queue.enqueue("first").await.unwrap();
+        produced.enqueue("first").await.unwrap();
         assert_eq!(claim().await.0, 1, "{name}");
 
-        queue.enqueue_batch(jobs).await.unwrap();
+        produced.enqueue_batch(jobs).await.unwrap();
         assert_eq!(claim().await, (claimed, statements), "{name}");
         if claimed != 1 {
             assert_eq!(claim().await, (0, 1), "{name} is no longer quiet");

@@ -1,7 +1,7 @@
 //! The upgrade of older coordination tables.
 
 use esker_coord_postgres::{Options, PostgresEngine, SCHEMA};
-use esker_coord_runtime::{Clock, DeadPage, JobState, QueueOptions, Store};
+use esker_coord_runtime::{Attempt, Clock, DeadPage, JobState, QueueOptions, Store};
 use esker_db_postgres::Migrator;
 use tokio_postgres::{Client, error::SqlState};
 
@@ -248,6 +248,33 @@ async fn db_67_each_entry_within_90_seconds_of_the_clock_counts() {
             "the worker ahead on an unknown host",
             "the worker silent on an unknown host"
         ]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn db_70_the_report_counts_a_join_with_two_dead_children_once() {
+    let database = Database::new();
+    let store = open(&database).await;
+    let jobs = store.queue("q", QueueOptions::default()).unwrap();
+    let parent = jobs.enqueue("x").await.unwrap();
+    let parts = store.queue("parts", QueueOptions::default()).unwrap();
+    let join = async |job: &Attempt| {
+        job.spawn("parts", &parts, ["x"; 3]).await?;
+        job.join("parts").await.map(drop)
+    };
+    jobs.work_ready(join).await.unwrap();
+    for child in parts.claim_batch("w", 2).await.unwrap() {
+        assert!(child.fail(None).await.unwrap());
+    }
+    store.close().await;
+
+    let report = SCHEMA.upgrade_report.unwrap().replace("{schema}", "esker");
+    let lines = texts(&database, &report).await;
+    let [joins] = &lines[..] else { panic!("{lines:?}") };
+    assert!(
+        joins.starts_with("1 jobs wait") && joins.ends_with(&format!(": {parent}")),
+        "{joins}"
     );
 }
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use esker_coord_runtime::{
-    Claim, Clock, Job, JobState, LocalName, LockAttempt, LockEngine as _, Name, QueueEngine as _,
+    Attempt, Claim, Clock, Job, JobState, LocalName, LockAttempt, LockEngine as _, Name, QueueEngine as _,
     QueueOptions, Store,
 };
 use esker_coord_sqlite::{Database, Options, SCHEMA, Settings, SqliteEngine, rusqlite::Connection};
@@ -335,6 +335,32 @@ fn db_67_each_entry_within_90_seconds_of_the_clock_counts() {
             "the worker ahead on an unknown host",
             "the worker silent on an unknown host"
         ]
+    );
+}
+
+#[tokio::test]
+async fn db_70_the_report_counts_a_join_with_two_dead_children_once() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("new.db");
+    let (_, store) = open(&path);
+    let jobs = store.queue("q", QueueOptions::default()).unwrap();
+    let parent = jobs.enqueue("x").await.unwrap();
+    let parts = store.queue("parts", QueueOptions::default()).unwrap();
+    let join = async |job: &Attempt| {
+        job.spawn("parts", &parts, ["x"; 3]).await?;
+        job.join("parts").await.map(drop)
+    };
+    jobs.work_ready(join).await.unwrap();
+    for child in parts.claim_batch("w", 2).await.unwrap() {
+        assert!(child.fail(None).await.unwrap());
+    }
+    store.close().await;
+
+    let lines = texts(&Connection::open(&path).unwrap(), SCHEMA.upgrade_report.unwrap());
+    let [joins] = &lines[..] else { panic!("{lines:?}") };
+    assert!(
+        joins.starts_with("1 jobs wait") && joins.ends_with(&format!(": {parent}")),
+        "{joins}"
     );
 }
 
