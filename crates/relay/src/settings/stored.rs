@@ -191,8 +191,8 @@ impl StoredSettings {
         self.get(undo.subject, &undo.entry) == undo.value.as_ref()
     }
 
-    /// True if a [checked](Change::checked) change asks for what is in force already. Another reason for a ban or a membership makes no
-    /// difference (RELAY-260).
+    /// True if a [checked](Change::checked) change asks for what is in force already. Another reason for a ban or a
+    /// membership makes no difference (RELAY-260).
     pub(crate) fn is_in_force(&self, change: &Change) -> bool {
         let current = self.get(change.subject, &change.entry);
         match (current, &change.value) {

@@ -246,8 +246,8 @@ async fn record_in_force(node: &Node) -> Result<bool, Error> {
     Ok(may_replace_rules)
 }
 
-/// Like [`record_in_force`], but a failure is only logged, and returns `false`. A relay on a full disk or a standby must still serve, and
-/// the health check `writes` reports those causes.
+/// Like [`record_in_force`], but a failure is only logged, and returns `false`. A relay on a full disk or a standby
+/// must still serve, and the health check `writes` reports those causes.
 async fn try_to_record(node: &Node) -> bool {
     record_in_force(node).await.unwrap_or_else(|error| {
         tracing::debug!(%error, "cannot record the access rules");

@@ -115,8 +115,9 @@ impl Call for ExchangeCall {
 }
 
 impl ExchangeCall {
-    /// Tries the cheaper statement, if the exchange only asks for one job, or only for jobs of a quiet queue. That statement never takes a suspect, but it
-    /// cannot apply a minimum priority or exclude other last attempts. `None` means that the full statement must run.
+    /// Tries the cheaper statement, if the exchange only asks for one job, or only for jobs of a quiet queue. That
+    /// statement never takes a suspect, but it cannot apply a minimum priority or exclude other last attempts. `None`
+    /// means that the full statement must run.
     async fn claim_single(&self, database: &Database) -> Result<Option<Claimed>, DatabaseError> {
         let Exchange {
             acks,

@@ -50,8 +50,8 @@ const REWIND_ROUNDS: &str = concat!(
 const SCHEDULES: &str = "SELECT id, spec, next_at FROM esker_schedules";
 const MOVE_SCHEDULE: &str = "UPDATE esker_schedules SET next_at = ?2 WHERE id = ?1";
 
-/// Returns whether the queue has claims that are dated in the future, which [`shorten_future_claims`] would shorten. This needs no
-/// write lock.
+/// Returns whether the queue has claims that are dated in the future, which [`shorten_future_claims`] would shorten.
+/// This needs no write lock.
 pub(crate) fn has_future_leases(conn: &Connection, queue: &Name, now: i64) -> Result<bool, Error> {
     let Some(id) = find_queue(conn, queue)? else {
         return Ok(false);

@@ -172,8 +172,8 @@ impl EngineEffects for JoinedTransaction<'_> {
     }
 
     fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
-        /// Acknowledges the job `?1` of the queue `?2`. Returns a row only if the claim with the token `?3` and the worker `?4`
-        /// is still valid at the time `?5`.
+        /// Acknowledges the job `?1` of the queue `?2`. Returns a row only if the claim with the token `?3` and the
+        /// worker `?4` is still valid at the time `?5`.
         const ACK: &str = "INSERT INTO esker_ack_job (id, token, acked_at) SELECT id, token, CAST(?5 AS INTEGER) FROM esker_jobs \
              WHERE id = ?1 AND queue_id = (SELECT id FROM esker_queues WHERE name = ?2) \
              AND token = ?3 AND worker = ?4 AND claim_expires_at >= CAST(?5 AS INTEGER) RETURNING 'done'";

@@ -36,8 +36,8 @@ const PARAMETERS: &[(&str, &str)] = &[
     ("user", "PGUSER"),
 ];
 
-/// Parameters that make no difference here: the driver always speaks UTF-8 and the oldest protocol, compresses nothing, logs no
-/// keys, and knows neither Kerberos nor OAuth.
+/// Parameters that make no difference here: the driver always speaks UTF-8 and the oldest protocol, compresses nothing,
+/// logs no keys, and knows neither Kerberos nor OAuth.
 const IGNORED_PARAMETERS: &[&str] = &[
     "client_encoding",
     "gssdelegation",

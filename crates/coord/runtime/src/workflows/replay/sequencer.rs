@@ -209,8 +209,8 @@ impl Calls {
             .count()
     }
 
-    /// Gives a call its permit, by resuming its bookkeeping and waking it. A permit for `Rank::Start` goes to all calls that want
-    /// to start, so that their work runs concurrently.
+    /// Gives a call its permit, by resuming its bookkeeping and waking it. A permit for `Rank::Start` goes to all calls
+    /// that want to start, so that their work runs concurrently.
     fn give_permit(&mut self, request: PermitRequest, other_work: OtherWork) {
         let PermitRequest { rank, id, .. } = request;
         self.progress.note_permit(rank, other_work);

@@ -1,8 +1,8 @@
 //! The events that matched a filter when a reconciliation began (RELAY-11).
 //!
-//! A *segment* is about [`ITEMS_PER_RUN`] consecutive [`Item`]s, each of which is an event's time and id. Its sum is enough for a
-//! fingerprint, and it is *loaded* if its items are in memory. The [`Set`] holds all segments, oldest first, and
-//! computes the answers to the client's messages.
+//! A *segment* is about [`ITEMS_PER_RUN`] consecutive [`Item`]s, each of which is an event's time and id. Its sum is
+//! enough for a fingerprint, and it is *loaded* if its items are in memory. The [`Set`] holds all segments, oldest
+//! first, and computes the answers to the client's messages.
 //!
 //! Most of a large set is the same on both sides. To save memory, older segments therefore keep only their sums after
 //! the *first pass* over all events. They are read again, by their range of time, if a message asks about their items.
@@ -198,8 +198,8 @@ impl Matches {
 
     /// Turns the collected `items` into segments, the oldest of which begins at `start`.
     fn end_segment(&mut self, start: Item) {
-        // The newest segments stay loaded. So do more than `2 * ITEMS_PER_RUN` items, which only a crowded second can cause: they
-        // are split within that second, and a query cannot select part of a second to read it again.
+        // The newest segments stay loaded. So do more than `2 * ITEMS_PER_RUN` items, which only a crowded second can
+        // cause: they are split within that second, and a query cannot select part of a second to read it again.
         if self.segments.len() < self.keeps_newest || self.items.len() > 2 * ITEMS_PER_RUN {
             self.segments
                 .extend(loaded_segments(start, take(&mut self.items)));
