@@ -27,16 +27,16 @@ async fn cq_41_the_cheaper_statement_takes_only_a_lone_job() {
     ];
     for (name, jobs, claimed, statements) in cases {
         let queue = store.queue(name, QueueOptions::default()).unwrap();
-        let produced = producer.queue(name, QueueOptions::default()).unwrap();
+        let feeding = producer.queue(name, QueueOptions::default()).unwrap();
         let claim = async || {
             let before = stats(&store).statements;
             let jobs = queue.claim_batch("w", 10).await.unwrap();
             (jobs.len(), stats(&store).statements - before)
         };
-        produced.enqueue("first").await.unwrap();
+        feeding.enqueue("first").await.unwrap();
         assert_eq!(claim().await.0, 1, "{name}");
 
-        produced.enqueue_batch(jobs).await.unwrap();
+        feeding.enqueue_batch(jobs).await.unwrap();
         assert_eq!(claim().await, (claimed, statements), "{name}");
         if claimed != 1 {
             assert_eq!(claim().await, (0, 1), "{name} is no longer quiet");
