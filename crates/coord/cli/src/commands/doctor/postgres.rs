@@ -1,6 +1,6 @@
 //! The checks of `doctor` for the PostgreSQL settings that Esker's guarantees and speed depend on (RELAY-78).
 //!
-//! [`ServerState`] has the facts about a server, and each of its methods here turns some of them into one finding.
+//! `ServerState` has the facts about a server, and each of its methods here turns some of them into one finding.
 //! `text` and `number` look a fact up by name: a setting of the server, or a figure that `server_state.rs` has queried.
 //! The checks serve both an app's job database and the store of a Nostr relay, which also has tables of events.
 
