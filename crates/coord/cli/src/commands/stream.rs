@@ -201,7 +201,7 @@ async fn publish(store: &Store, args: PublishArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The state of a stream. The error is an unknown name if nothing was ever published to it, or if it was deleted.
+/// Returns the state of a stream. Fails with `UnknownName` if nothing was ever published to it, or if it was deleted.
 async fn find(store: &Store, name: &str) -> anyhow::Result<StreamInspection> {
     // The engine lists streams from this name on, inclusive, whereas `Store::inspect_streams` starts after it.
     let mut streams = engine(store).inspect_streams(name.to_owned(), 1).await?;

@@ -13,8 +13,8 @@ use crate::{Error, text::escape};
 /// Returns whether the job is pending again, or null if the claim is not valid.
 const END: &str = "SELECT {schema}.end_claim($1, $2, $3, $4, $5, $6, $7, $8, $9)";
 
-/// Ends a claim, and returns the job's new state if the claim was valid. `crash` is stored with the job if the attempt
-/// has crashed. The queue's listeners are woken if the job is pending again.
+/// Ends a claim, and returns the job's new state if the claim was valid. If the attempt crashed, `crash` is stored
+/// with the job. The queue's listeners are woken if the job is pending again.
 pub(crate) async fn end(
     database: &Database,
     queue: &Name,

@@ -35,8 +35,8 @@ pub(crate) const EXTEND: &str = "UPDATE esker_jobs SET claim_expires_at = ?2, st
 
 /// Makes a claimed job pending again, or moves it to the dead ones (CQ-03, CQ-15).
 ///
-/// Returns the job's new state, or `None` if the claim is no longer valid. `crash` is stored with the job if a crash
-/// has ended the attempt.
+/// Returns the job's new state, or `None` if the claim is no longer valid. If the attempt crashed, `crash` is stored
+/// with the job.
 pub(crate) fn end_claim(
     tx: &mut Savepoint<'_>,
     queue: &Name,
