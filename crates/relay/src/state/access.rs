@@ -110,13 +110,22 @@ struct RecordedAccess {
 impl RecordedAccess {
     /// A record that cannot be parsed may have had any limit, so it closes the store.
     async fn read(node: &Node) -> Result<Self, Error> {
+        Ok(Self::try_read(node).await?.unwrap_or_else(Self::closed))
+    }
+
+    /// Returns `None` if the record cannot be parsed.
+    async fn try_read(node: &Node) -> Result<Option<Self>, Error> {
         let Some(blob) = node.store.log().state_of(BLOB.into()).await? else {
-            return Ok(Self::default());
+            return Ok(Some(Self::default()));
         };
-        Ok(serde_json::from_slice(&blob).unwrap_or_else(|_| Self {
+        Ok(serde_json::from_slice(&blob).ok())
+    }
+
+    fn closed() -> Self {
+        Self {
             limits: Some(ReadLimits::closed()),
             ..Self::default()
-        }))
+        }
     }
 
     /// The recorded limits. Release 0.1.4 recorded only rules, from which the limits are then derived.
@@ -287,7 +296,10 @@ mod tests {
     use esker_events_memory::MemoryStore;
 
     use super::*;
-    use crate::settings::{FixedSettings, Rules};
+    use crate::{
+        node::Part as _,
+        settings::{FixedSettings, Rules},
+    };
 
     async fn settings_under(record: &str) -> Arc<Settings> {
         let store = Arc::new(MemoryStore::open(Options::default()));
@@ -312,5 +324,23 @@ mod tests {
     #[tokio::test]
     async fn relay_231_an_unreadable_record_closes_the_store() {
         assert!(settings_under(r#"{"epoch":1,"rul"#).await.limits_readers());
+    }
+
+    #[tokio::test]
+    async fn relay_101_a_check_reports_an_unreadable_record_of_access_and_a_repair_keeps_the_store_closed() {
+        let store = Arc::new(MemoryStore::open(Options::default()));
+        let node = Node::in_memory(store, Settings::new(FixedSettings::default(), Rules::default()));
+        assert!(AccessState.check(&node, false).await.unwrap().is_empty());
+
+        let log = node.store.log();
+        log.save_state(BLOB.into(), Some("{".into())).await.unwrap();
+        for repair in [false, true] {
+            let problems = AccessState.check(&node, repair).await.unwrap();
+            assert_eq!((problems.len(), problems[0].is_repaired), (1, repair));
+        }
+
+        assert!(AccessState.check(&node, false).await.unwrap().is_empty());
+        inherit_access(&node).await.unwrap();
+        assert!(node.snapshot().limits_readers());
     }
 }

@@ -13,9 +13,11 @@ use super::{
 };
 use crate::{
     finding::{Finding, Level},
-    node::{Copier, Item, Node, Part, PartFuture, Restore, Transfer},
+    node::{Copier, Item, Node, Part, PartFuture, Problem, Restore, Transfer},
     settings::{AccessLimit, Settings},
 };
+
+const UNREADABLE: &str = "the record of who may read is damaged, so only allowed authors may read";
 
 pub(crate) struct AccessState;
 
@@ -30,6 +32,23 @@ impl Part for AccessState {
 
     fn load<'n>(&'n self, node: &'n Node) -> BoxFuture<'n, Result<(), crate::error::Error>> {
         Box::pin(async { Ok(inherit_access(node).await?) })
+    }
+
+    fn check<'n>(&'n self, node: &'n Node, repair: bool) -> PartFuture<'n, Vec<Problem>> {
+        Box::pin(async move {
+            if RecordedAccess::try_read(node).await?.is_some() {
+                return Ok(Vec::new());
+            }
+
+            if repair {
+                node.save_blob(BLOB, &RecordedAccess::closed()).await?;
+            }
+            Ok(vec![Problem {
+                text: format!("{UNREADABLE}; {INHERITED_REMEDY}"),
+                is_repaired: repair,
+                is_derived: false,
+            }])
+        })
     }
 
     fn carry_over<'n>(&'n self, Restore { previous, node, .. }: &'n Restore) -> PartFuture<'n> {
