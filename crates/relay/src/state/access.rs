@@ -7,11 +7,12 @@
 //!
 //! The rules are saved with the epoch of the change log, which a restore replaces. So rules from another epoch are those
 //! of a backup. The leader overwrites them only once the relay applies them all, or the operator accepts the difference.
-//! `limits.rs` applies and extends the limits. `part.rs` has the health check, and carries the record through a copy or
-//! a restore.
+//! `record.rs` stores the record, and `limits.rs` applies and extends its limits. `part.rs` has the health check, and
+//! carries the record through a copy or a restore.
 
 mod limits;
 mod part;
+mod record;
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
@@ -19,6 +20,7 @@ use esker_events_api::Error;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
+use self::record::RecordedAccess;
 pub(crate) use self::{
     limits::{check_access, inherit_access, inherit_last_access, record_limits, warn_of_inherited_access},
     part::AccessState,
@@ -28,8 +30,6 @@ use crate::{
     services::{Service, ServiceError},
     settings::{ReadLimits, Settings},
 };
-
-const BLOB: &str = "relay.access";
 
 /// The time between two attempts to record rules that are not accepted yet.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -96,55 +96,7 @@ impl AccessRule {
     }
 }
 
-/// The access rules as they are stored.
-#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-struct RecordedAccess {
-    /// The epoch of the change log in which the rules were in force. Any but the present epoch, and `None`, mark the
-    /// rules of a backup.
-    epoch: Option<u64>,
-    rules: BTreeSet<AccessRule>,
-    /// `None` if no relay has served the store, or the last one was 0.1.4.
-    limits: Option<ReadLimits>,
-}
-
 impl RecordedAccess {
-    /// A record that cannot be parsed may have had any limit, so it closes the store.
-    async fn read(node: &Node) -> Result<Self, Error> {
-        Ok(Self::try_read(node).await?.unwrap_or_else(Self::closed))
-    }
-
-    /// Returns `None` if the record cannot be parsed.
-    async fn try_read(node: &Node) -> Result<Option<Self>, Error> {
-        let Some(blob) = node.store.log().state_of(BLOB.into()).await? else {
-            return Ok(Some(Self::default()));
-        };
-        Ok(serde_json::from_slice(&blob).ok())
-    }
-
-    fn closed() -> Self {
-        Self {
-            limits: Some(ReadLimits::closed()),
-            ..Self::default()
-        }
-    }
-
-    /// The recorded limits. Release 0.1.4 recorded only rules, from which the limits are then derived.
-    fn limits(&self) -> ReadLimits {
-        let has = |rule| self.rules.contains(&rule);
-        let private_kinds = self.rules.iter().filter_map(|rule| match rule {
-            AccessRule::PrivateKind(kind) => Some(*kind),
-            _ => None,
-        });
-        self.limits.clone().unwrap_or_else(|| ReadLimits {
-            readers: has(AccessRule::AllowedReaders).then(Vec::new),
-            limits_writers: has(AccessRule::AllowedWriters),
-            kinds: has(AccessRule::ReadKinds).then(Vec::new),
-            has_policy: has(AccessRule::ReadPlugin),
-            private_kinds: private_kinds.collect(),
-            has_rooms: false,
-        })
-    }
-
     /// The recorded rules that a node does not apply.
     fn missing_in(&self, node: &Node) -> Vec<AccessRule> {
         let mut present = rules_of(&node.settings());
@@ -200,7 +152,7 @@ pub(crate) async fn merge_access(source: &Node, node: &Node) -> Result<Vec<Acces
         own.limits = Some(of_source.limits()).filter(ReadLimits::exceeds_defaults);
     }
     if own != RecordedAccess::default() {
-        node.save_blob(BLOB, &own).await?;
+        own.save(node).await?;
     }
 
     inherit_access(node).await?;
@@ -217,7 +169,7 @@ pub(crate) async fn mark_access_restored(node: &Node) -> Result<Vec<AccessRule>,
     inherit_access(node).await?;
     let mut recorded = RecordedAccess::read(node).await?;
     if recorded.epoch.take().is_some() {
-        node.save_blob(BLOB, &recorded).await?;
+        recorded.save(node).await?;
     }
     Ok(recorded.missing_in(node))
 }
@@ -226,7 +178,7 @@ pub(crate) async fn mark_access_restored(node: &Node) -> Result<Vec<AccessRule>,
 pub(crate) async fn accept_access(node: &Node) -> Result<(), Error> {
     let mut recorded = RecordedAccess::read(node).await?;
     recorded.epoch = Some(node.store.log().end().await?.epoch());
-    node.save_blob(BLOB, &recorded).await
+    recorded.save(node).await
 }
 
 /// Records the limits and the rules in force. While the rules are more open than those of a restored backup, it keeps
@@ -250,7 +202,7 @@ async fn record_in_force(node: &Node) -> Result<bool, Error> {
     }
 
     if present != recorded {
-        node.save_blob(BLOB, &present).await?;
+        present.save(node).await?;
     }
     Ok(may_replace_rules)
 }
@@ -287,60 +239,5 @@ async fn keep_recording(node: Arc<Node>) -> Result<(), ServiceError> {
             _ = node.wait_for(has_changed) => {}
             () = sleep(RETRY_INTERVAL), if !is_recorded => {}
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use esker_events_api::Options;
-    use esker_events_memory::MemoryStore;
-
-    use super::*;
-    use crate::{
-        node::Part as _,
-        settings::{FixedSettings, Rules},
-    };
-
-    async fn settings_under(record: &str) -> Arc<Settings> {
-        let store = Arc::new(MemoryStore::open(Options::default()));
-        let node = Node::in_memory(store, Settings::new(FixedSettings::default(), Rules::default()));
-        let log = node.store.log();
-        log.save_state(BLOB.into(), Some(record.into())).await.unwrap();
-        inherit_access(&node).await.unwrap();
-        node.snapshot()
-    }
-
-    #[tokio::test]
-    async fn relay_231_the_record_of_the_last_release_keeps_its_limits() {
-        let open = settings_under(r#"{"epoch":1,"rules":["allowed_writers"]}"#).await;
-        assert!(!open.limits_readers() && !open.limits_writers() && open.unmet_limits().is_empty());
-
-        let rules = r#"["allowed_readers","allowed_writers","read_kinds","read_plugin",{"private_kind":44}]"#;
-        let closed = settings_under(&format!(r#"{{"epoch":1,"rules":{rules}}}"#)).await;
-        assert!(closed.limits_readers() && closed.limits_writers());
-        assert_eq!(closed.unmet_limits().len(), 3);
-    }
-
-    #[tokio::test]
-    async fn relay_231_an_unreadable_record_closes_the_store() {
-        assert!(settings_under(r#"{"epoch":1,"rul"#).await.limits_readers());
-    }
-
-    #[tokio::test]
-    async fn relay_101_a_check_reports_an_unreadable_record_of_access_and_a_repair_keeps_the_store_closed() {
-        let store = Arc::new(MemoryStore::open(Options::default()));
-        let node = Node::in_memory(store, Settings::new(FixedSettings::default(), Rules::default()));
-        assert!(AccessState.check(&node, false).await.unwrap().is_empty());
-
-        let log = node.store.log();
-        log.save_state(BLOB.into(), Some("{".into())).await.unwrap();
-        for repair in [false, true] {
-            let problems = AccessState.check(&node, repair).await.unwrap();
-            assert_eq!((problems.len(), problems[0].is_repaired), (1, repair));
-        }
-
-        assert!(AccessState.check(&node, false).await.unwrap().is_empty());
-        inherit_access(&node).await.unwrap();
-        assert!(node.snapshot().limits_readers());
     }
 }

@@ -2,7 +2,7 @@
 
 use esker_events_api::Error;
 
-use super::{AccessRule, BLOB, RecordedAccess};
+use super::{AccessRule, RecordedAccess};
 use crate::{
     node::Node,
     settings::{ReadLimits, Settings},
@@ -27,7 +27,7 @@ pub(super) async fn add_limits(node: &Node, limits: ReadLimits) -> Result<(), Er
     let limits = recorded.limits().union(limits);
     if limits.exceeds_defaults() && limits != recorded.limits() {
         recorded.limits = Some(limits);
-        node.save_blob(BLOB, &recorded).await?;
+        recorded.save(node).await?;
     }
     Ok(())
 }

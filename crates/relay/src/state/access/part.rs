@@ -6,10 +6,11 @@ use esker_db_api::BoxFuture;
 use esker_nostr::{Event, EventFields as _};
 
 use super::{
-    AccessRule, AccessWarning, BLOB, RecordedAccess,
+    AccessRule, AccessWarning, RecordedAccess,
     limits::{
         INHERITED, INHERITED_REMEDY, ROOMS_OFF, ROOMS_REMEDY, add_limits, has_rooms_off, inherit_access,
     },
+    record::{BLOBS, Damage},
 };
 use crate::{
     finding::{Finding, Level},
@@ -17,13 +18,14 @@ use crate::{
     settings::{AccessLimit, Settings},
 };
 
-const UNREADABLE: &str = "the record of who may read is damaged, so only allowed authors may read";
+const DAMAGED_COPY: &str = "one of the two copies of the record of who may read is damaged";
+const LOST: &str = "the record of who may read is lost, so only allowed authors may read, and only the configuration can tell the private kinds, the readable kinds, the read plugin and whether there are rooms";
 
 pub(crate) struct AccessState;
 
 impl Part for AccessState {
     fn owns(&self, item: Item<'_>) -> bool {
-        item == Item::Blob(BLOB)
+        matches!(item, Item::Blob(name) if BLOBS.contains(&name))
     }
 
     fn copier(&self) -> Option<Box<dyn Copier>> {
@@ -36,17 +38,20 @@ impl Part for AccessState {
 
     fn check<'n>(&'n self, node: &'n Node, repair: bool) -> PartFuture<'n, Vec<Problem>> {
         Box::pin(async move {
-            if RecordedAccess::try_read(node).await?.is_some() {
+            let (record, Some(damage)) = RecordedAccess::read_checked(node).await? else {
                 return Ok(Vec::new());
-            }
+            };
 
             if repair {
-                node.save_blob(BLOB, &RecordedAccess::closed()).await?;
+                record.save(node).await?;
             }
             Ok(vec![Problem {
-                text: format!("{UNREADABLE}; {INHERITED_REMEDY}"),
+                text: match damage {
+                    Damage::OneCopy => DAMAGED_COPY.into(),
+                    Damage::Lost => format!("{LOST}; {INHERITED_REMEDY}"),
+                },
                 is_repaired: repair,
-                is_derived: false,
+                is_derived: damage == Damage::OneCopy,
             }])
         })
     }
@@ -134,7 +139,7 @@ async fn copy_record(source: &Node, target: &Node) -> Result<(), esker_events_ap
     let last_copied: RecordedAccess = target.blob(&copied_blob).await?.unwrap_or_default();
     // An interruption between the two writes leaves `of_target` equal to `of_source`.
     if of_source != last_copied && (of_target == last_copied || of_target == of_source) {
-        target.save_blob(BLOB, &of_source).await?;
+        of_source.save(target).await?;
         target.save_blob(&copied_blob, &of_source).await?;
     }
     Ok(())
