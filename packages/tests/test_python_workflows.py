@@ -228,6 +228,62 @@ def test_work_14_suspending_runs_no_except_and_no_call_in_finally(app, jobs, is_
     assert effects == ["finally", "shipped", "finally", "cleaned"]
 
 
+def test_work_14_a_step_snoozes_while_another_fails_for_good(app, jobs):
+    effects = []
+
+    @app.workflow(**KEPT)
+    async def flow():
+        job = esker.async_job()
+        is_declined = asyncio.Event()
+
+        async def charge():
+            effects.append("charge")
+            is_declined.set()
+            raise esker.Fail("declined")
+
+        async def reserve():
+            effects.append("reserve")
+            if effects.count("reserve") == 1:
+                await is_declined.wait()
+                raise esker.Snooze(60)
+            return "reserved"
+
+        steps = [job.step("charge", charge), job.step("reserve", reserve)]
+        charged, reserved = await asyncio.gather(*steps, return_exceptions=True)
+        return [charged.message, reserved]
+
+    job = flow.enqueue()
+    finish(jobs)
+    assert (job.result(0), sorted(effects)) == (["declined", "reserved"], ["charge", "reserve", "reserve"])
+
+
+def test_work_14_a_handler_fails_while_one_step_fails_for_good_and_another_is_about_to_begin(app, jobs):
+    effects = []
+
+    @app.workflow(**KEPT)
+    async def flow():
+        job = esker.async_job()
+        is_charging, is_failing = asyncio.Event(), asyncio.Event()
+
+        async def charge():
+            is_charging.set()
+            await is_failing.wait()
+            # Meanwhile Esker begins the other step.
+            await asyncio.sleep(0.3)
+            raise esker.Fail("declined")
+
+        branches = [asyncio.create_task(job.step("charge", charge))]
+        await is_charging.wait()
+        branches.append(asyncio.create_task(job.step("ship", effects.append, "ship")))
+        await asyncio.sleep(0)
+        is_failing.set()
+        raise esker.Fail("withdrawn")
+
+    job = flow.enqueue()
+    assert (jobs.run_ready(), job.status().state, effects) == (1, "dead", [])
+    assert "withdrawn" in job.status().last_error
+
+
 @pytest.mark.parametrize("is_async", [False, True])
 def test_cp_24_a_job_that_sleeps_under_a_lock_is_dead_and_releases_its_locks(app, jobs, is_async):
     locks = []

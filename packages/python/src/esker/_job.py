@@ -463,6 +463,7 @@ class AsyncJob(_Base):
         """Runs one attempt of a step, and returns Esker's reply."""
         branches = self._branches
         if branches.is_closing:
+            self._give_up(attempt)
             await branches.park()
         with branches.working():
             task = asyncio.create_task(_work(name, attempt, work))
@@ -476,10 +477,17 @@ class AsyncJob(_Base):
             if not isinstance(outcome, Exception) and _is_last_attempt(attempt, outcome):
                 reply = await self._exchange(attempt["call"], outcome)
         if isinstance(outcome, Exception):
+            self._give_up(attempt)
             await branches.finish_steps()
             self._run.abort(outcome)
             return await branches.park()
         return reply or await self._exchange(attempt["call"], outcome)
+
+    def _give_up(self, attempt: Body) -> None:
+        """Says that this attempt will have no outcome. Until then, Esker holds back the errors of other steps."""
+        if not self._run.has_ended:
+            self._run.send(("drop", {"call": attempt["call"]}))
+            self._end_call()
 
     async def _ask(self, kind: str, **body: Any) -> Body:
         with self._call(kind) as call:
