@@ -273,6 +273,20 @@ fn with_history(rules: &mut Rules) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn relay_248_a_relays_mute_list_is_in_force_before_its_mentions_are_mirrored() {
+    let source = source().await;
+    let (reply, muted) = (mention(1, 1), mention(MUTED, 1));
+    source.store(&[reply.clone(), muted.clone()]).await;
+
+    let relay = TestRelay::in_memory(personal(builder(), Vec::new(), with_history));
+    assert!(accepts(&relay, &tagging(OWNER, 3, NOW, &[1, MUTED])).await);
+    assert!(accepts(&relay, &sign(OWNER, 10_002, &[vec!["r", &url(&source)]], "")).await);
+    until(async || work_page(&relay).await.contains("1 of 1 relay complete")).await;
+    until(async || has(&relay, &reply).await).await;
+    assert!(!has(&relay, &muted).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn relay_250_a_relay_that_never_answers_delays_no_other() {
     let source = source().await;
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -9,7 +9,7 @@ use esker_support::redact;
 
 use super::report::{HistoryReport, RelayReport, RelayState};
 use crate::{
-    kinds::{MESSAGE_RELAYS, PROFILE_AND_LISTS, ZAP_RECEIPT},
+    kinds::{MESSAGE_RELAYS, MUTE_LIST, PROFILE_AND_LISTS, ZAP_RECEIPT},
     node::Node,
     settings::{OWNERS_MAX, Settings},
     text::excerpt,
@@ -53,6 +53,12 @@ impl Source {
         Filter::default()
             .authors(self.lists_of.iter().copied())
             .kinds(kinds)
+    }
+
+    pub(super) fn mute_lists(&self) -> Filter {
+        Filter::default()
+            .authors(self.lists_of.iter().copied())
+            .kinds([MUTE_LIST])
     }
 
     pub(super) fn filters(&self) -> Vec<Filter> {

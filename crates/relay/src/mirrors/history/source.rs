@@ -1,4 +1,4 @@
-//! The three things that are fetched from one relay, each by an ordinary synchronisation.
+//! The things that are fetched from one relay, each by an ordinary synchronisation.
 
 use std::{
     collections::BTreeSet,
@@ -9,6 +9,7 @@ use std::{
 };
 
 use esker_db_api::BoxFuture;
+use esker_events_api::Error;
 use esker_events_sync::{Direction, Screen, Synchronisation};
 use esker_nostr::{Event, EventFields as _, Filter, PublicKey, kind};
 use parking_lot::Mutex;
@@ -121,6 +122,15 @@ impl Fetcher {
         let (sync, filters) = mirror.task.synchronisation(&self.tasks.node, None);
         let report = sync_once(source, sync.resumable(), filters).await;
         (mirror, report)
+    }
+
+    /// Fetches the owners' mute lists, and puts them into force. A failure is left for the source's mirror to report.
+    pub(super) async fn mute_lists(&self, source: &Source) -> Result<(), Error> {
+        let node = &self.tasks.node;
+        let mirror = self.mirror(source, vec![source.mute_lists()]);
+        let (sync, filters) = mirror.task.synchronisation(node, None);
+        sync_once(source, sync, filters).await;
+        node.resolve_networks().await.map(drop)
     }
 
     /// Fetches the withdrawals of the stored mentions. A mirror asks only for those of the events that the store has

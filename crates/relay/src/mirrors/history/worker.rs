@@ -103,6 +103,11 @@ impl SourceWorker {
     /// that a mirror makes before it fetches declined events again.
     async fn mirror_events(&self) -> Result<(), ServiceError> {
         let node = &self.fetcher.tasks.node;
+        // Muting removes nothing, so it must precede the follow lists and the mentions that the mirror brings.
+        if node.settings().rules.personal.trust_network {
+            Box::pin(self.fetcher.mute_lists(&self.source)).await?;
+        }
+
         let learning = |settings: &Settings| {
             let networks = self
                 .source
