@@ -44,6 +44,20 @@ struct OfJob {
     is_finished: bool,
 }
 
+/// True for each stored attempt of the step with this name, but not for the notes about them.
+fn is_attempt_of(step: &Step, name: &str) -> bool {
+    let first_attempt = match step.name.rsplit_once(" (") {
+        Some((step, suffix)) if suffix.starts_with("attempt ") => step,
+        _ => &step.name,
+    };
+    first_attempt == name
+}
+
+fn has_failed(step: &Step) -> bool {
+    let value = step.value.as_ref();
+    value.is_some_and(|value| value.as_bytes().starts_with(br#"{"(failed)":"#))
+}
+
 /// A run of a handler.
 pub(super) struct Run<'l> {
     ledger: &'l Ledger,
@@ -189,7 +203,7 @@ impl Ledger {
         let is_kept = |name: &String| {
             steps
                 .iter()
-                .any(|step| step.name == *name && step.children.is_none())
+                .any(|step| is_attempt_of(step, name) && !has_failed(step) && step.children.is_none())
         };
         self.of(job, |job| {
             job.results.retain(|name, _| is_kept(name));
