@@ -275,7 +275,8 @@ fn with_history(rules: &mut Rules) {
 #[tokio::test(flavor = "multi_thread")]
 async fn relay_248_a_relays_mute_list_is_in_force_before_its_mentions_are_mirrored() {
     let source = source().await;
-    let (reply, muted) = (mention(1, 1), mention(MUTED, 1));
+    let reply = mention(1, 1);
+    let muted = mention(MUTED, 1);
     source.store(&[reply.clone(), muted.clone()]).await;
 
     let relay = TestRelay::in_memory(personal(builder(), Vec::new(), with_history));

@@ -10,7 +10,7 @@ use super::{
     limits::{
         INHERITED, INHERITED_REMEDY, ROOMS_OFF, ROOMS_REMEDY, add_limits, has_rooms_off, inherit_access,
     },
-    record::{BLOBS, Damage},
+    record::{BLOBS, RecordDamage},
 };
 use crate::{
     finding::{Finding, Level},
@@ -47,11 +47,11 @@ impl Part for AccessState {
             }
             Ok(vec![Problem {
                 text: match damage {
-                    Damage::OneCopy => DAMAGED_COPY.into(),
-                    Damage::Lost => format!("{LOST}; {INHERITED_REMEDY}"),
+                    RecordDamage::OneCopy => DAMAGED_COPY.into(),
+                    RecordDamage::Lost => format!("{LOST}; {INHERITED_REMEDY}"),
                 },
                 is_repaired: repair,
-                is_derived: damage == Damage::OneCopy,
+                is_derived: damage == RecordDamage::OneCopy,
             }])
         })
     }

@@ -24,12 +24,12 @@ pub(super) struct RecordedAccess {
     pub(super) limits: Option<ReadLimits>,
 }
 
-/// What has happened to the blobs of the record.
+/// How badly the stored record is damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Damage {
-    /// One is damaged, and the other has the whole record.
+pub(super) enum RecordDamage {
+    /// One copy is damaged or missing, and the other is intact.
     OneCopy,
-    /// None is intact. The record may have had any limit, so the store is closed.
+    /// Neither copy is intact. The record may have had any limit, so the store is closed.
     Lost,
 }
 
@@ -38,7 +38,7 @@ impl RecordedAccess {
         Ok(Self::read_checked(node).await?.0)
     }
 
-    pub(super) async fn read_checked(node: &Node) -> Result<(Self, Option<Damage>), Error> {
+    pub(super) async fn read_checked(node: &Node) -> Result<(Self, Option<RecordDamage>), Error> {
         let [first, spare] = BLOBS;
         // The spare is read first, or a concurrent first save would look like the loss of the other.
         let spare = node.store.log().state_of(spare.into()).await?;
@@ -48,8 +48,8 @@ impl RecordedAccess {
         Ok(match decoded {
             [None, None] => (Self::default(), None),
             [Some(Some(record)), None | Some(Some(_))] => (record, None),
-            [Some(Some(record)), _] | [_, Some(Some(record))] => (record, Some(Damage::OneCopy)),
-            _ => (Self::closed(), Some(Damage::Lost)),
+            [Some(Some(record)), _] | [_, Some(Some(record))] => (record, Some(RecordDamage::OneCopy)),
+            _ => (Self::closed(), Some(RecordDamage::Lost)),
         })
     }
 
