@@ -22,6 +22,9 @@ const UNFINISHED: &str = "SELECT c.relname::text FROM pg_class c JOIN pg_namespa
     JOIN pg_index i ON i.indexrelid = c.oid WHERE n.nspname = $1 AND NOT i.indisvalid AND c.relname ~ '_cc(new|old)[0-9]*$' \
     AND NOT EXISTS (SELECT FROM pg_stat_progress_create_index p WHERE p.index_relid = c.oid)";
 
+/// A parallel vacuum would reserve more shared memory than a container has (DB-81).
+const VACUUM: &str = "VACUUM (INDEX_CLEANUP ON, TRUNCATE ON, PARALLEL 0)";
+
 impl Database {
     /// Returns the space of deleted rows to the file system, as far as that blocks nobody. `report` gets the number of
     /// tables that are done, and their total. Returns the size of the schema's tables and indexes before and after, in bytes.
@@ -37,7 +40,7 @@ impl Database {
 
         let tables = select_names(connections, TABLES).await?;
         for (done, table) in (1..).zip(&tables) {
-            run_on_relation(connections, "VACUUM (INDEX_CLEANUP ON, TRUNCATE ON)", table).await?;
+            run_on_relation(connections, VACUUM, table).await?;
             run_on_relation(connections, "REINDEX TABLE CONCURRENTLY", table).await?;
             report(done, tables.len() as u64);
         }

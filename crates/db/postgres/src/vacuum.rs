@@ -28,8 +28,8 @@ const PAUSE_FACTOR: u32 = 3;
 
 /// The caller appends the table's name. The statement skips a table that is locked, and blocks neither readers nor
 /// writers. It always cleans the indexes, which the searches scan. It never truncates the table, because that would
-/// cancel a dump on a standby (DB-52).
-const VACUUM: &str = "VACUUM (SKIP_LOCKED, INDEX_CLEANUP ON, TRUNCATE OFF) {schema}.";
+/// cancel a dump on a standby (DB-52). A parallel vacuum would reserve more shared memory than a container has (DB-81).
+const VACUUM: &str = "VACUUM (SKIP_LOCKED, INDEX_CLEANUP ON, TRUNCATE OFF, PARALLEL 0) {schema}.";
 
 /// The row versions of each table that this handle made obsolete since the table's last vacuum. Each handle counts its own,
 /// so that several together vacuum as often as one would.

@@ -17,3 +17,4 @@ mod settings;
 mod silence;
 mod support;
 mod tls;
+mod vacuums;
