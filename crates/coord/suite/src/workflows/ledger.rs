@@ -5,7 +5,7 @@ use std::{
     sync::{Mutex, MutexGuard},
 };
 
-use esker_coord_runtime::{Attempt, CancellationToken, Payload, Step};
+use esker_coord_runtime::{Attempt, CancellationToken, Payload, Step, StepHistory};
 
 /// Something that happens while a step runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,20 +42,6 @@ struct OfJob {
     /// What the latest run waits for. `None` if it has returned or was cut off.
     awaited: Option<BTreeSet<String>>,
     is_finished: bool,
-}
-
-/// True for each stored attempt of the step with this name, but not for the notes about them.
-fn is_attempt_of(step: &Step, name: &str) -> bool {
-    let first_attempt = match step.name.rsplit_once(" (") {
-        Some((step, suffix)) if suffix.starts_with("attempt ") => step,
-        _ => &step.name,
-    };
-    first_attempt == name
-}
-
-fn has_failed(step: &Step) -> bool {
-    let value = step.value.as_ref();
-    value.is_some_and(|value| value.as_bytes().starts_with(br#"{"(failed)":"#))
 }
 
 /// A run of a handler.
@@ -200,11 +186,16 @@ impl Ledger {
 
     /// After a redrive from a step, only what the store still has must stay the same.
     pub(super) fn forget_all_but(&self, job: i64, steps: &[Step]) {
-        let is_kept = |name: &String| {
-            steps
-                .iter()
-                .any(|step| is_attempt_of(step, name) && !has_failed(step) && step.children.is_none())
-        };
+        let kept: BTreeSet<String> = StepHistory::group(steps.to_vec())
+            .into_iter()
+            .filter(|step| {
+                step.outcome
+                    .as_ref()
+                    .is_some_and(|outcome| outcome.children.is_none())
+            })
+            .map(|step| step.name)
+            .collect();
+        let is_kept = |name: &String| kept.contains(name);
         self.of(job, |job| {
             job.results.retain(|name, _| is_kept(name));
             job.signals.retain(is_kept);
