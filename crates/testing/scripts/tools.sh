@@ -163,11 +163,12 @@ describe_missing_tools() {
     for tool in $missing_tools; do
         describe_tool "$tool"
         left_out+=", $suites ($tool${oldest:+ $oldest or later})"
-        packages+=${apt:+ $apt}
+        # Debian 13's Node is too old.
+        [ "$tool" = Node ] || packages+=${apt:+ $apt}
     done
 
     [ -z "$packages" ] || advice="install the tools (on Debian 13: apt install$packages)"
-    if is_missing Node; then advice+='; where apt has an older Node, use nodejs.org or install micromamba'; fi
+    if is_missing Node; then advice+="${advice:+; }get Node from nodejs.org, or install micromamba"; fi
     if is_missing root; then advice+="${advice:+; }run as root, with the right to mount"; fi
     echo "${left_out#, }. To add them, $advice"
 }
