@@ -7,7 +7,7 @@ use crate::support::NOTES;
 
 /// Opens a handle on a new server. Before PostgreSQL 17, a parallel vacuum of its notes needs more shared memory than it has.
 async fn large_table_on_small_server() -> (Server, Database) {
-    let settings = "-c dynamic_shared_memory_type=mmap -c min_dynamic_shared_memory=4MB";
+    let settings = "-c dynamic_shared_memory_type=mmap -c min_dynamic_shared_memory=4MB -c autovacuum=off";
     let server = Server::start_with(settings, &[]);
     let handle = Database::open(&server.admin(), Options::default(), &[NOTES])
         .await
