@@ -356,8 +356,14 @@ def test_work_04_last_attempts_after_a_crash_take_at_most_two_extra_processes(wo
     options = JOB_OPTIONS | {"max_attempts": 3}
     jobs = [service.enqueue("task", options=options, name=f"job{number}", action="hold") for number in range(16)]
     service.start("--processes=1")
-    for attempt in (1, 2):
-        os.kill(service.wait_for_beginnings(16 * attempt)[-1], signal.SIGKILL)
+    os.kill(service.wait_for_beginnings(16)[-1], signal.SIGKILL)
+
+    # A report that the next crash cuts off would get a process too (WORK-16). The outcome of a later job follows the
+    # confirmations of these reports.
+    until(lambda: service.count("failed").total() == 16)
+    service.run_one_job()
+    begun = 2 * 16 + 1
+    os.kill(service.wait_for_beginnings(begun)[-1], signal.SIGKILL)
 
     def count_processes():
         processes = world.processes().items()
@@ -365,14 +371,14 @@ def test_work_04_last_attempts_after_a_crash_take_at_most_two_extra_processes(wo
         assert count <= 1 + 2
         return count
 
-    service.wait_for_beginnings(32 + 2)
+    service.wait_for_beginnings(begun + 2)
     until(lambda: count_processes() == 1 + 2 and all(job.status().state == "running" for job in jobs))
     # The waiting jobs would survive the death of the whole worker.
     until(lambda: sorted(job.status().attempts for job in jobs) == [2] * 14 + [3] * 2)
     world.touch("go")
     until(lambda: count_processes() == 1 and all(job.status().state == "done" for job in jobs))
 
-    assert len(set(service.wait_for_beginnings(48)[32:])) == 16
+    assert len(set(service.wait_for_beginnings(begun + 16)[begun:])) == 16
 
 
 @pytest.mark.parametrize("arrival", ["backlog", "later"])
